@@ -219,7 +219,7 @@ def run_scripts(connection: Connection) -> None:
 def trace_golden_commands(connection: Connection) -> None:
     """Calls the commands of the golden scripts from a script, so that their replies become part of the data."""
     sha = connection.call("SCRIPT", "LOAD", TRACE)
-    for path in sorted((ROOT / "crates/commands/tests/scripts").glob("*.txt")):
+    for path in sorted((ROOT / "crates/engine/tests/scripts").glob("*.txt")):
         for line in path.read_text().splitlines():
             if line.startswith("> ") and not UNTRACED.search(line):
                 name, *args = shlex.split(line[2:])

@@ -125,19 +125,6 @@ def test_rules_can_name_every_cluster_subcommand_of_redis(node, make_redis):
             connection.call("CLUSTER", "RESET")
 
 
-def test_in_format_2_rules_can_name_exactly_its_commands(make_cluster, released):
-    cluster = make_cluster(2)
-    cluster.nodes[0].program = released(2)
-    cluster.start()
-    with cluster.nodes[0].connect() as old, cluster.nodes[1].connect() as new:
-        wait_until(lambda: b"redis_version:8" in new.call("INFO", "server"), "format 2 is in use")
-        known = set(old.call("COMMAND", "LIST"))
-        new.call("ACL", "SETUSER", "app", *[b"+" + it for it in known])
-        for name in set(new.call("COMMAND", "LIST")) - known:
-            with pytest.raises(ReplyError, match="format 2; upgrade all nodes first"):
-                new.call("ACL", "SETUSER", "app", b"+" + name)
-
-
 WITHOUT_LASTING_EFFECT = """
     acl|cat acl|genpass acl|whoami asking auth client|caching client|capa client|getname client|getredir client|id
     client|import-source client|info client|no-touch client|reply client|setinfo client|setname client|tracking

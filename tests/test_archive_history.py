@@ -10,7 +10,7 @@ from threading import Event
 import pytest
 
 from support.archive import Archive, wait_for_point
-from support.releases import each_release
+from support.releases import PREVIOUS
 from test_continuous_backup import after
 from test_cuts import repeating
 from test_upgrade import NEW, start, switch, wait_for_current_format
@@ -56,10 +56,9 @@ def test_each_point_keeps_its_history_when_a_copy_and_its_original_take_turns(ma
     assert (bases(archive), archive.run("backup", "verify", "--json")["faults"]) == (3, [])
 
 
-@pytest.mark.parametrize("release", each_release(brief=True, oldest=3))
-def test_the_archive_of_a_release_continues_through_an_upgrade(make_cluster, make_node, released, release, tmp_path):
+def test_the_archive_of_a_release_continues_through_an_upgrade(make_cluster, make_node, released, tmp_path):
     archive, points = Archive(tmp_path / "archive"), []
-    cluster = start(make_cluster, released(release), cluster__shards=2, **archive.settings)
+    cluster = start(make_cluster, released(PREVIOUS), cluster__shards=2, **archive.settings)
 
     def write(node):
         node.client().mset(dict.fromkeys(["{a}step", "{b}step"], len(points)))

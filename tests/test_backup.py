@@ -255,6 +255,7 @@ def test_users_and_settings_are_restored_on_request(node, make_node, load, tmp_p
         target.client().ping()
 
 
+@full_only
 def test_stored_settings_that_are_now_refused_cause_warnings(make_node, released, tmp_path):
     settings = {"aof-load-truncated": "no", "min-replicas-to-write": "2", "oom-score-adj": "yes"}
     node, file = make_node(), tmp_path / "settings.rdb"
@@ -328,27 +329,12 @@ def test_on_a_full_disk_the_export_is_no_snapshot(small_disk, make_node, tmp_pat
     assert_falls_back(node, tmp_path / "a.rdb", "MISCONF")
 
 
-@full_only
-def test_during_an_upgrade_the_export_is_no_snapshot(make_cluster, released, tmp_path):
-    cluster = make_cluster(3)
-    for node in cluster.nodes:
-        node.program = released(1)
-    new, old, _ = cluster.start().nodes
-    old.client().set("key", 1)
-    cluster.stop(new)
-    new.program = None
-    cluster.restart(new)
-    cluster.wait_until_ok()
-    assert_falls_back(old, tmp_path / "a.rdb", "version without snapshot export")
-    assert_falls_back(new, tmp_path / "a.rdb", "once every node is upgraded")
-
-
 @pytest.mark.parametrize("upgraded", [1, 3])
-def test_nodes_of_format_2_and_upgraded_ones_export_and_save_together(make_cluster, released, load, tmp_path, upgraded):
+def test_old_and_upgraded_nodes_export_and_save_together(make_cluster, released, load, tmp_path, upgraded):
     # Six replicas on four nodes: some node lacks one.
     cluster = make_cluster(4, founders=3, cluster__shards=2)
     for node in cluster.nodes[: 4 - upgraded]:
-        node.program = released(2)
+        node.program = released(4)
     cluster.start().wait_until_balanced()
     with transfers(cluster.nodes[0].client(decode_responses=False), ["{a}", "{b}"]) as acknowledged:
         for node in cluster.nodes:

@@ -260,13 +260,10 @@ def test_the_replies_of_all_primaries_add_up(cluster, tool):
     assert report.count("requests per second") == 7
 
 
-@pytest.mark.parametrize("version", ["current", *["format 1"] * FULL])
-def test_a_node_stands_in_for_a_leader_without_a_cluster_port(make_cluster, released, version):
+def test_a_node_stands_in_for_a_leader_without_a_cluster_port(make_cluster):
     cluster = with_ports(make_cluster(3, cluster__shards=3))
     hidden, *listed = cluster.nodes
     del hidden.settings["redis.cluster_port"]
-    if version == "format 1":
-        hidden.program = released(1)
     cluster.start().wait_until_balanced()
     wait_until(lambda: agreed_slots(listed), "the nodes agree")
     with redis.RedisCluster("127.0.0.1", port(listed[0])) as client:

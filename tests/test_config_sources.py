@@ -175,7 +175,7 @@ def test_nodes_with_different_initial_settings_agree_on_one_value(make_cluster):
         return {node.client().config_get(name)[name] for node in cluster.nodes}
 
     wait_until(lambda: values("timeout") in ({"601"}, {"602"}, {"603"}), "one value wins", 60)
-    wait_until(lambda: values("script-max-steps") == {"5000"}, "a format 2 setting is applied", 60)
+    wait_until(lambda: values("script-max-steps") == {"5000"}, "a setting is applied", 60)
 
 
 @pytest.mark.parametrize(

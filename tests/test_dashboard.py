@@ -3,11 +3,13 @@
 import json
 import subprocess
 import time
+from collections.abc import Callable
 
 import pytest
 
 from support import importing, tiering
-from support.node import ROOT, binary, environment
+from support.cluster import Cluster
+from support.node import ROOT, Node, binary, environment
 from support.sizes import full_only
 from support.web import url
 
@@ -49,6 +51,13 @@ def test_the_console_queues_no_line_and_cancels_a_blocked_command(browse, make_n
     browse("cancel", [make_node(redis__password=PASSWORD).start()])
 
 
+@full_only
+def test_the_console_reports_a_blocking_command_that_was_cut_short(
+    browse: Callable[..., None], make_node: Callable[..., Node]
+) -> None:
+    browse("blockedTooLong", [make_node(redis__password=PASSWORD).start()])
+
+
 def test_full_memory_is_reported_as_refused_writes_or_eviction(browse, make_node):
     browse("memory", [make_node(redis__password=PASSWORD).start()])
 
@@ -81,6 +90,12 @@ def test_the_first_screen_names_a_node_that_died_earlier_and_its_shards(browse, 
     cluster.named("n4").kill()
     cluster.wait_until_led()
     browse("outage", cluster.running(), shards=shards, killed=1000 * killed, noticed=1000 * time.time())
+
+
+def test_a_page_whose_node_dies_links_to_the_others(
+    browse: Callable[..., None], make_cluster: Callable[..., Cluster]
+) -> None:
+    browse("ownNodeDies", make_cluster(3, redis__password=PASSWORD).start().nodes)
 
 
 def test_charts_combine_the_nodes_and_a_denied_part_leaves_the_rest(browse, make_node):

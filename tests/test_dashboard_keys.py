@@ -1,8 +1,13 @@
 """The key browser and the console in headless Chromium. The scenarios are in tests/programs/dashboard/."""
 
+from collections.abc import Callable
+
 import pytest
 
 import test_dashboard
+from support.cluster import Cluster
+from support.node import Node
+from support.web import fetch
 
 browse = test_dashboard.browse
 
@@ -10,6 +15,11 @@ browse = test_dashboard.browse
 @pytest.fixture
 def nodes(make_node):
     return [make_node(redis__password=test_dashboard.PASSWORD, cluster__shards=4).start()]
+
+
+@pytest.fixture(params=[1, 4], ids=["one_shard", "four_shards"])
+def sharded(request: pytest.FixtureRequest, make_node: Callable[..., Node]) -> list[Node]:
+    return [make_node(redis__password=test_dashboard.PASSWORD, cluster__shards=request.param).start()]
 
 
 def test_the_tree_groups_any_names_by_prefix_with_sizes_and_ttls(browse, nodes):
@@ -34,6 +44,26 @@ def test_consumer_groups_show_lag_consumers_and_pending_entries(browse, nodes):
 
 def test_restricted_users_browse_all_databases_without_flooding_the_acl_log(browse, nodes):
     browse("permissions", nodes)
+
+
+def test_browsing_is_no_use_of_a_key_but_the_console_is(browse: Callable[..., None], sharded: list[Node]) -> None:
+    browse("untouched", sharded)
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+def test_browsing_leaves_the_hit_rate_alone(
+    browse: Callable[..., None], make_cluster: Callable[..., Cluster], shards: int
+) -> None:
+    cluster = make_cluster(3, redis__password=test_dashboard.PASSWORD, cluster__shards=shards).start()
+    browse("uncounted", cluster.others(cluster.leader()))
+    stats = [node.client().info("stats") for node in cluster.nodes]
+    assert [(it["keyspace_hits"], it["keyspace_misses"]) for it in stats] == [(0, 0)] * 3
+
+
+def test_a_read_counts_unless_the_no_touch_header_is_on(node: Node) -> None:
+    for value, status, misses in [("on", 200, 0), ("off", 200, 1), ("maybe", 400, 1)]:
+        assert fetch(node, "/get/a", piccolo_no_touch=value).status == status
+        assert node.client().info("stats")["keyspace_misses"] == misses
 
 
 def test_a_large_database_is_scanned_in_bounded_steps(browse, make_cluster):

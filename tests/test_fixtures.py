@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from make_fixtures import check_recovered_transactions
+from make_fixtures import check_recovered_transactions, resize
 from support.archive import Archive
 from support.content import content, family_rules, format_of
 from support.format4 import COLD_KINDS, check_indexes
@@ -102,6 +102,18 @@ def test_released_cold_values_stay_on_disk_with_tiering(make_node):
         assert node.client().save()
         node.kill()
         start(node)
+
+
+def test_the_shards_that_format_1_wrote_are_resized(make_node):
+    archive = FIXTURES / "format1/shards-4.tar.xz"
+    node, expected = open_archive(make_node, archive), expected_content(archive)
+    for shards in 5, 2:
+        resize(node, shards)
+        assert content(node) == expected
+    # Replay starts from the snapshots of format 1.
+    node.kill()
+    start(node)
+    assert content(node) == expected
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])

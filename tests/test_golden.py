@@ -13,7 +13,7 @@ def play(player, cluster, *options):
     node = cluster.others(cluster.leader())[0]
     address = "%s:%d" % cluster.client_address(node)
     scripts = sorted(CRATES.glob("*/tests/scripts/*.txt"))
-    assert {script.parts[-4] for script in scripts} >= {"commands", "server"}
+    assert {script.parts[-4] for script in scripts} >= {"engine", "server"}
     played = subprocess.run(
         [player, address, *options, *scripts], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=200
     )

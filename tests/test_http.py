@@ -3,13 +3,14 @@
 import json
 import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 import pytest
 import upstash_redis
 from upstash_redis.errors import UpstashError
 
-from support.node import ROOT, environment
+from support.node import ROOT, Node, environment
 from support.sizes import full_only
 from support.waiting import wait_until
 from support.web import basic, fetch, metrics, result, send, url
@@ -27,6 +28,9 @@ DATA_ROUTES = [
     ("/piccolo/status", None),
     ("/dashboard/history", None),
     ("/dashboard/cluster", None),
+    ("/dashboard/others", None),
+    ("/dashboard/save", ["a", [["TYPE", "a"]], ["none"], [WRITE]]),
+    ("/dashboard/digest", WRITE),
 ]
 ROUTES = [*DATA_ROUTES, ("/metrics", None)]
 
@@ -71,6 +75,21 @@ def test_pipelines_and_transactions(node):
 
 
 @pytest.mark.quick
+def test_concurrent_saves_of_the_dashboard_lose_no_update(node: Node) -> None:
+    def increment(_: int) -> bool:
+        seen = result(node, "/get/a")
+        response = fetch(node, "/dashboard/save", ["a", [["GET", "a"]], [seen], [["SET", "a", int(seen) + 1]]])
+        assert response.json in ([{"result": "OK"}], {"result": None})
+        return response.json != {"result": None}
+
+    result(node, "/set/a/0")
+    with ThreadPoolExecutor(8) as pool:
+        saves = sum(pool.map(increment, range(200)))
+    assert 0 < saves == int(result(node, "/get/a"))
+    for invalid in (["a"], ["a", [], [], [WRITE]], [None, [["GET", "a"]], [saves], [WRITE]]):
+        assert fetch(node, "/dashboard/save", invalid).status == 400
+
+
 def test_every_route_refuses_missing_and_wrong_credentials(make_node):
     node = make_node(redis__password="default:secret").start()
     wrong = [None, "", "Bearer", "Bearer wrong", "Basic !", basic("default", ""), basic("nobody", node.password)]
@@ -83,6 +102,26 @@ def test_every_route_refuses_missing_and_wrong_credentials(make_node):
         page = fetch(node, path, authorization=None)
         assert page.status == 200 and "default-src 'none'" in page.headers["content-security-policy"]
     assert fetch(node, "/dashboard/../Cargo.toml").status == 404
+
+
+def test_wrong_credentials_are_reported_first_and_without_the_body(make_node):
+    node = make_node(redis__password="secret").start()
+    assert fetch(node, "/pipeline", b"[", authorization="Bearer wrong").status == 401
+    with closing(send(node, "/set/a", b"1", content_length="2", authorization="Bearer wrong")) as partial:
+        assert partial.getresponse().status == 401
+    with closing(send(node, "/set/a", b"1", content_length="2")) as partial:
+        wait_until(lambda: len(node.client().client_list()) > 1, "the request has logged in")
+        partial.send(b"2")
+        assert partial.getresponse().status == 200
+    assert result(node, "/get/a") == "12"
+
+
+@pytest.mark.parametrize("unit", ["x", "é€", '"\\\0'])
+def test_strings_of_any_length_are_converted(node, unit):
+    redis = node.client()
+    for count in (1, 4096, 12_288, 12_289, 100_000, 1_100_000):
+        redis.set("a", unit * count)
+        assert result(node, "/get/a") == unit * count
 
 
 def test_without_a_password_only_metrics_need_no_header(node):
@@ -102,7 +141,9 @@ def test_acls_apply(node):
     redis.call("ACL", "SETUSER", "app", "on", ">p:w", "~app:*", "+set", "+eval", "+exec")
     for app in (basic("app", "p:w"), "Bearer app:p:w"):
         assert result(node, "/set/app:1/x", authorization=app) == "OK"
-    assert statuses(node, [route for route in ROUTES if route[0] != "/pipeline"], authorization=app) == {403}
+    refused = [route for route in ROUTES if route[0] not in ("/pipeline", "/dashboard/others")]
+    assert statuses(node, refused, authorization=app) == {403}
+    assert fetch(node, "/dashboard/others", authorization=app).json == []
     assert fetch(node, "/pipeline", [WRITE], authorization=app).json[0]["error"].startswith("NOPERM")
     assert "error" in fetch(node, "/", ["EVAL", "redis.call('SET', 'a', 1)", 0], authorization=app).json
     assert fetch(node, "/multi-exec", [["SET", "app:2", "x"]], authorization=app).status == 403

@@ -1,7 +1,6 @@
 """An import or restore accounts for each key, whatever the target's settings and clock."""
 
 import json
-import os
 import select
 import socket
 import socketserver
@@ -90,7 +89,9 @@ def test_settings_arrive_before_the_keys(make_node, tmp_path):
     archive = Archive(tmp_path / "archive")
     source, restored, imported = make_node(**archive.settings).start(), make_node().start(), make_node().start()
     client, count = source.client(), 500 if FULL else 50
-    client.config_set("hash-max-listpack-entries", 1000, "maxmemory", (8 << 20) * count // 500, "maxmemory-policy", "allkeys-lru")
+    client.config_set(
+        "hash-max-listpack-entries", 1000, "maxmemory", (8 << 20) * count // 500, "maxmemory-policy", "allkeys-lru"
+    )
     client.hset("hash:0", mapping={f"f{number}": number for number in range(1000)})
     for number in range(1, count):
         client.copy("hash:0", f"hash:{number}")
@@ -183,19 +184,10 @@ def test_evictions_for_other_nodes_are_awaited(make_cluster):
     for _ in range(3):
         old = [it["applied"] for it in cluster.status()["shards"]]
         node.client(db=1).flushdb()
-        cluster.wait_for(lambda now, old=old: all(it["applied"] != old[it["shard"]] for it in now["shards"]), "new statuses")
+        cluster.wait_for(
+            lambda now, old=old: all(it["applied"] != old[it["shard"]] for it in now["shards"]), "new statuses"
+        )
     assert report["keys"] == node.client().dbsize()
-
-
-@pytest.mark.skipif("PICCOLO_FORMAT3_BIN" not in os.environ, reason="needs PICCOLO_FORMAT3_BIN")
-@both_modes
-def test_evictions_in_format_3_are_noticed(make_node, tail):
-    node = make_node()
-    node.program = os.environ["PICCOLO_FORMAT3_BIN"]
-    node.start().client().config_set("maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
-    for count, code in (10, 0), (600, 3):
-        data = dump(*(string(f"key:{number}", "x" * 10_000) for number in range(count)))
-        report_of(data + tail, node, "--replace", code=code)
 
 
 @both_modes
@@ -211,7 +203,9 @@ def test_expired_keys_are_counted(node, tmp_path, tail, importer_ahead):
 @both_modes
 def test_losses_to_the_clock_of_the_target_are_named(make_node, tmp_path, tail):
     node = make_node().start(**wrong_clock(tmp_path, 2 * HOUR))
-    data = dump(string("old", ttl=-HOUR), string("soon", ttl=HOUR), string("late", ttl=3 * HOUR), fields("half", HOUR, None))
+    data = dump(
+        string("old", ttl=-HOUR), string("soon", ttl=HOUR), string("late", ttl=3 * HOUR), fields("half", HOUR, None)
+    )
     commands = tail and aof(f"SET a 1 PXAT {millis(HOUR)}", "SET b 1", f"PEXPIREAT b {millis(HOUR)}")
     report = report_of(data + commands, node, code=3)
     assert (report["keys"], report["expired"], sorted(node.client().keys())) == (3 if tail else 2, 1, ["half", "late"])
@@ -223,7 +217,9 @@ def test_losses_to_the_clock_of_the_target_are_named(make_node, tmp_path, tail):
 def test_an_early_expiry_that_the_source_lifts_is_no_loss(make_node, tmp_path, shards):
     node = make_node(cluster__shards=shards).start(**wrong_clock(tmp_path, 2 * HOUR))
     data = dump(*(string(key, ttl=HOUR) for key in "abcde"), fields("h", HOUR, None))
-    data += aof("PERSIST a", f"PEXPIREAT b {millis(3 * HOUR)}", "SET c 1", "DEL d", "HPERSIST h FIELDS 1 0", "RENAME e f")
+    data += aof(
+        "PERSIST a", f"PEXPIREAT b {millis(3 * HOUR)}", "SET c 1", "DEL d", "HPERSIST h FIELDS 1 0", "RENAME e f"
+    )
     assert [(it["count"], it["examples"]) for it in report_of(data, node, code=3)["not_taken"]] == [(1, ["f"])]
     report_of(data + aof("PERSIST f"), node, "--flush")
     assert (sorted(node.client().keys()), node.client().hlen("h")) == (list("abcfh"), 2)
@@ -274,5 +270,7 @@ def test_member_ttls_of_keydb_are_named(node, tail):
         members += b"\xfa" + text("keydb-subexpire-key") + text(member)
         members += b"\xfa" + text("keydb-subexpire-when") + text(str(millis(HOUR)))
     report = report_of(dump(string("before"), members, string("after"), head=b"REDIS0009") + tail, node, code=3)
-    assert [("KeyDB" in it["reason"], it["count"], it["examples"]) for it in report["not_taken"]] == [(True, 1, ["set"])]
+    assert [("KeyDB" in it["reason"], it["count"], it["examples"]) for it in report["not_taken"]] == [
+        (True, 1, ["set"])
+    ]
     assert (report["keys"], node.client().smembers("set")) == (3, {"a", "b"})

@@ -302,7 +302,8 @@ def test_the_hook_lets_all_pods_stop_and_can_be_overridden(plane, kubelet):
 @full_only
 @pytest.mark.parametrize("command", [APPLY, f"{APPLY}; {ADOPT}"], ids=["kubectl", "helm"])
 def test_the_released_manifest_upgrades_in_place(plane, kubelet, released, command):
-    kubelet.images["piccolo:0.1.0"] = released(2)
+    """The nodes already run the previous release, as the manual asks."""
+    kubelet.images["piccolo:0.1.0"] = released(4)
     deploy(kubelet, APPLY_RELEASED)
     with no_write_is_lost(kubelet):
         plane.run(command)

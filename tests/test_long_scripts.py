@@ -283,6 +283,83 @@ def test_a_restart_does_not_run_an_endless_script_again(node):
     assert call(node, "KEYS", "*") == [b"key"]
 
 
+def is_busy(node):
+    return any(value for name, value in metrics(node).items() if name.startswith("piccolo_shard_busy"))
+
+
+def stop_during(node, caller, *commands, has_begun=is_busy):
+    """Stops the node while the last command runs. A node that only outwaits the script closes the connection without a reply."""
+    caller.send(b"".join(command(*words) for words in commands))
+    wait_until(lambda: has_begun(node), "the script runs", 60)
+    with node.connect(SECONDS) as operator:
+        operator.send(command("SHUTDOWN", "NOSAVE"))
+        replies = [code(caller.reply()) for _ in commands]
+    assert node.wait(SECONDS) == 0
+    return replies
+
+
+WRITES_BOTH = f"redis.call('del', KEYS[1]) redis.call('set', KEYS[2], 1) {ENDLESS}"
+UNENDING = {
+    "eval": [("EVAL", WRITES_FOREVER, 1, FIRST)],
+    "eval_ro": [("EVAL_RO", ENDLESS, 1, FIRST)],
+    "fcall": [("FCALL", "spin", 1, FIRST)],
+    "fcall_ro": [("FCALL_RO", "spin_ro", 1, FIRST)],
+    "multi": [("MULTI",), ("DEL", FIRST), ("EVAL", ENDLESS, 1, FIRST), ("EXEC",)],
+    "two_keys": [("EVAL", WRITES_BOTH, 2, FIRST, SECOND)],
+    "two_keys_in_multi": [("MULTI",), ("DEL", FIRST), ("EVAL", WRITES_BOTH, 2, FIRST, SECOND), ("EXEC",)],
+}
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_shutdown_ends_an_endless_script_without_effect(make_node, shards):
+    node = configure(make_node(cluster__shards=shards).start())
+    call(node, "FUNCTION", "LOAD", LIBRARY)
+    for acknowledged, (kind, commands) in enumerate(UNENDING.items(), 1):
+        with node.connect(SECONDS) as caller:
+            assert caller.call("INCR", FIRST) == acknowledged
+            assert stop_during(node, caller, *commands)[-1] in ("CLUSTERDOWN", "EXECABORT"), kind
+        node.start()
+        assert (call(node, "KEYS", "*"), int(call(node, "GET", FIRST))) == ([FIRST.encode()], acknowledged), kind
+
+
+def test_a_shutdown_ends_a_script_that_keeps_changing_shards(make_node):
+    node = configure(make_node(cluster__shards=2).start(), threshold=600_000)
+    # Each key depends on the last reply, so the shards cannot run ahead.
+    script = "local n = 0 while true do n = redis.call('incrby', KEYS[n % 2 + 1] .. n, n + 1) end"
+    with node.connect(SECONDS) as caller, node.connect(SECONDS) as operator:
+        caller.send(command("EVAL", script, 2, FIRST, SECOND))
+        wait_until(lambda: b"cmd=eval" in operator.call("CLIENT", "LIST"), "the script has arrived")
+        operator.send(command("SHUTDOWN", "NOSAVE"))
+        assert code(caller.reply()) == "CLUSTERDOWN"
+    assert node.wait(SECONDS) == 0
+    assert call(node.start(), "DBSIZE") == 0
+
+
+@pytest.mark.parametrize(
+    ("kind", "has_begun"),
+    [("eval", is_busy), ("eval_ro", is_busy), ("eval", lambda node: node.busy_workers())],
+    ids=["trial", "read", "first_slice"],
+)
+def test_a_stopping_leader_does_not_pass_the_script_of_its_own_client_on(make_cluster, kind, has_begun):
+    cluster = make_cluster(3, **TIMEOUTS).start()
+    leader = configure(cluster.leader())
+    with leader.connect(SECONDS) as caller:
+        caller.call("INCR", FIRST)
+        assert stop_during(leader, caller, *UNENDING[kind], has_begun=has_begun) == ["CLUSTERDOWN"]
+    assert call(cluster.others(leader)[0], "INCR", FIRST) == 2
+
+
+def test_a_stopping_leader_passes_the_script_of_another_nodes_client_on(make_cluster):
+    cluster = make_cluster(3, **TIMEOUTS).start()
+    leader = configure(cluster.leader())
+    others = cluster.others(leader)
+    with others[0].connect(SECONDS) as caller:
+        caller.send(command(*UNENDING["eval"][0]))
+        wait_until(lambda: is_busy(leader), "the script runs", 60)
+        assert leader.stop() == 0
+        wait_until(lambda: any(is_busy(node) and node.busy_workers() for node in others), "the next leader runs it", 60)
+
+
 def test_a_new_leader_takes_over_a_script_that_can_still_be_killed(cluster):
     old = cluster.leader(1)
     new, other = cluster.others(old)

@@ -189,7 +189,9 @@ def test_a_shard_without_a_survivor_is_named_and_the_others_are_rescued(make_clu
     assert "no running node has a usable replica of shard" in recover(survivor, "--yes", code=1)
     assert len(cluster.status(survivor)["nodes"]) == 5
     copy = make_node().start()
-    assert f"shard {shard}" in restore(copy, f"redis://{address(survivor)}", "--rescue", "--users", "--settings", code=3)
+    assert f"shard {shard}" in restore(
+        copy, f"redis://{address(survivor)}", "--rescue", "--users", "--settings", code=3
+    )
     assert 0 < copy.client().dbsize() < len(KEYS)
 
 
@@ -309,10 +311,16 @@ def test_a_survivor_of_shard_0_that_missed_a_whole_resize_is_recovered(make_clus
 
 def test_in_format_3_a_survivor_that_missed_a_resize_is_refused(make_cluster, released):
     cluster = make_cluster(5, cluster__shards=2)
-    old = cluster.nodes[0]
-    old.program = released(3)
+    for node in cluster.nodes:
+        node.program = released(3)
     cluster.start().wait_until_balanced()
     with missed_by(cluster, 0) as node:
         assert ask(node, "shard", "resize", 1).returncode == 0
-    node = next(it for it in cluster.running() if it is not old)
+    survivors = cluster.running()
+    for node in survivors:
+        node.kill()
+    for node in survivors:
+        node.program = None
+        node.spawn()
+    cluster.wait_for(lambda now: sum(it["alive"] for it in now["nodes"]) == len(survivors), "they meet", node=node)
     assert "may lack a part of the last resize" in recover(node, "--yes", code=1)

@@ -13,6 +13,7 @@ import redis
 
 from support.resp import ReplyError
 from support.resp import command as encode
+from support.sizes import full_only
 from support.waiting import wait_until
 
 MIB = 1 << 20
@@ -325,6 +326,7 @@ def test_a_sort_that_outgrows_the_memory_is_refused_and_replayed_so(make_cluster
     assert cluster.nodes[0].client().llen("page") == 1000
 
 
+@full_only
 def test_a_node_that_dies_twice_in_one_entry_names_it_and_the_way_out(make_node, released):
     """Only an entry of an older format can still do that."""
     node = make_node()

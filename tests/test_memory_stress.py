@@ -167,6 +167,13 @@ def encode(calls):
     return b"".join(command(*call) for call in calls)
 
 
+def send_all(connection, data):
+    """Times out if the node takes nothing for that long. The timeout of `sendall` is for a whole pipeline, even if it is running."""
+    rest = memoryview(data)
+    while rest:
+        rest = rest[connection.socket.send(rest) :]
+
+
 def errors_of(connection):
     """Reads up to the reply `END`, and returns the errors on the way. Parsing millions of elements would take too long."""
     errors, tail = set(), b"\n"
@@ -220,14 +227,14 @@ class Stress:
 
     def stall(self, connection, habit, request):
         listen = [command("SUBSCRIBE", "news"), command("MONITOR")]
-        connection.send([*listen, request[: len(request) * 3 // 4], request, request][habit])
+        send_all(connection, [*listen, request[: len(request) * 3 // 4], request, request][habit])
         self.outcomes.append("stalled")
 
     def request(self, connection, calls, marker):
         with suppress(ReplyError):
             connection.call("SET", marker, 1)
             self.markers.append(marker)
-        connection.send(encode([*calls, ("ECHO", END)]))
+        send_all(connection, encode([*calls, ("ECHO", END)]))
         errors = errors_of(connection)
         self.unexpected += [(calls[0][0], error) for error in errors if not EXPECTED_ERRORS.match(error)]
         self.outcomes.append(min(errors).split()[0] if errors else "answered")

@@ -67,12 +67,3 @@ def test_soft_limits_disconnect_clients_that_do_not_read(node):
         wait_until(lambda: connected() == ids[1:], "only the reader is disconnected", 60, 0.1)
         admin.config_set(NAME, "pubsub 0 1mb 1")
         wait_until(lambda: not connected(), "the subscriber is disconnected", 60, 0.1)
-
-
-def test_the_limits_are_fixed_during_an_upgrade(make_cluster, released):
-    cluster = make_cluster(2)
-    cluster.nodes[0].program = released(2)
-    client = cluster.start().nodes[1].client()
-    assert client.config_set(NAME, client.config_get(NAME)[NAME])
-    with pytest.raises(redis.ResponseError, match="upgrade all nodes first"):
-        client.config_set(NAME, "pubsub 1mb 0 0")

@@ -7,7 +7,6 @@ import pytest
 from support.cluster import is_balanced, voters
 from support.node import run
 from support.resp import ReplyError
-from support.sizes import full_only
 
 # With six shards, each has some of these.
 KEYS = [f"key:{number}" for number in range(60)]
@@ -186,19 +185,3 @@ def test_large_shards_move_apart(make_cluster):
 
     status = cluster.wait_for(is_even, "each node holds one large shard", 60)
     assert [shard["data_bytes"] >= 8 << 20 for shard in status["shards"]] == [True, False, True, False]
-
-
-@full_only
-def test_zones_and_a_new_replication_factor_wait_for_format_2(make_cluster, released):
-    cluster = zoned(make_cluster, "abc")
-    first, _, last = cluster.nodes
-    last.program = released(1)
-    del last.settings["node.zone"]
-    status = cluster.start().wait_until_led().status(first)
-    assert zones_of(status) == {"---"} and "format 2" in status["warnings"][0]
-    assert "needs format 2" in ask(first, "replicas", 1, "--single-copy").stderr
-    assert [cluster.status(node)["cluster"]["epoch"] for node in cluster.nodes] == [1, 1, 1]
-    cluster.stop(last)
-    last.program, last.settings["node.zone"] = None, "c"
-    last.start()
-    cluster.wait_for(is_spread, "the zones are recorded")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from support.node import run
-from support.releases import each_release
+from support.releases import PREVIOUS
 from support.resp import Closed, ReplyError
 from support.sizes import full_only
 from support.waiting import wait_until
@@ -133,11 +133,10 @@ def test_a_follower_regains_its_tail_from_the_same_leader(make_cluster):
 
 
 @full_only
-@pytest.mark.parametrize("release", each_release())
-def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster, released, release):
+def test_a_power_cut_during_an_upgrade_loses_no_write(make_cluster, released):
     cluster = make_cluster(3, storage__fsync="everysec", storage__segment_size="1MiB", cluster__patience_ms=2500)
     for node in cluster.nodes:
-        node.program = released(release)
+        node.program = released(PREVIOUS)
     a, b, c = cluster.start().nodes
     cluster.stop(a)
     a.program = None

@@ -60,6 +60,8 @@ def test_a_node_takes_the_place_of_redis_with_the_same_options(make_redis, serve
     options = ("--appendonly", appendonly, "--requirepass", "secret", "--databases", "20", "--maxclients", "3")
     old = make_redis(*options, version="redis-8.8")
     writer = old.client(password="secret", db=19)
+    # With `everysec`, Redis holds writes back during a slow sync, and the kill would lose them.
+    writer.config_set("appendfsync", "always")
     writer.hset("user", mapping={"name": "Ann"})
     writer.set("session", "open", ex=1000)
     writer.function_load("#!lua name=lib\nredis.register_function('one', function() return 1 end)")

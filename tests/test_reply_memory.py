@@ -2,12 +2,14 @@
 
 import select
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
 import pytest
 
 from support.memory_cap import shown_limit
+from support.preload import build_library
 from support.resp import ReplyError, command
+from support.slowness import SlowCluster
 from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
 from test_memory_stress import confine
@@ -127,6 +129,27 @@ def test_many_scripts_with_large_replies_are_all_answered(make_node):
     with ThreadPoolExecutor(30) as pool:
         assert set(pool.map(run, range(30))) == {50}
     assert peak(node) < PROCESS_LIMIT
+
+
+def test_large_replies_do_not_pile_up_behind_a_slow_disk(make_node, tmp_path):
+    with closing(SlowCluster(make_node, build_library("slow_disk", tmp_path), size=1)) as cluster, ExitStack() as stack:
+        [node] = cluster.nodes
+        preload = node.enter
+        cap(node).enter += preload
+        guard(node.start("--threads", "2"))
+        other, *waiting = [stack.enter_context(node.connect(timeout=60)) for _ in range(25)]
+        with cluster.hung_disk(node):
+            for connection in waiting:
+                connection.send(command("EVAL", f"{REPEATED}return t", 1, "key", 25))
+                # The round trip gives each script an entry of its own.
+                other.call("PING")
+        assert other.call("INCR", "small") == 1
+        while waiting:
+            readable = select.select([connection.socket for connection in waiting], [], [], 60)[0]
+            connection = next(connection for connection in waiting if connection.socket in readable)
+            assert [len(element) for element in connection.reply()] == [MIB] * 25
+            waiting.remove(connection)
+        assert peak(node) < PROCESS_LIMIT
 
 
 @pytest.mark.parametrize("tag", ["{a}", "{b}"])
@@ -315,12 +338,9 @@ def test_a_forwarded_reply_is_in_memory_once_on_each_node(make_cluster):
     assert peak(follower) - before[1] < 280 * MIB
 
 
-@pytest.mark.parametrize("has_inquiries", [True, False])
-def test_a_follower_near_its_limit_delivers_a_large_reply(make_cluster, released, has_inquiries):
-    """From format 4 on, it holds only one copy."""
+def test_a_follower_near_its_limit_delivers_a_large_reply(make_cluster):
+    """It holds only one copy."""
     cluster = make_cluster(3)
-    if not has_inquiries:
-        cluster.nodes[0].program = released(3)
     leader = cluster.start().wait_until_balanced().leader()
     follower, client = cluster.others(leader)[-1], leader.client()
     client.config_set("maxmemory", 470 * MIB)
@@ -341,7 +361,7 @@ def test_a_follower_near_its_limit_delivers_a_large_reply(make_cluster, released
             connection.send(b"".join(command(*call) for call in calls))
             *_, (values, _), counted = (connection.reply() for _ in calls)
             assert (counted, [len(value) for value in values]) == (count, [MIB] * 100)
-    assert not has_inquiries or peak(follower) - before < 150 * MIB
+    assert peak(follower) - before < 150 * MIB
 
 
 def test_a_node_near_its_limit_refuses_large_reads_and_holds_large_writes_back(make_node):

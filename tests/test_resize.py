@@ -9,17 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from make_fixtures import write_every_type
-from support.content import content
 from support.node import binary, environment
 from support.resizing import MERGE, OTHER, SPLIT, Clients, check_keys, fill
 from support.resp import ReplyError
-from support.sizes import FULL, full_only
+from support.sizes import FULL
 from support.waiting import wait_until
 from support.web import local_keys
 from test_backup import piccolo
 from test_cuts import ACCOUNTS, STEPS, assert_one_moment, count, repeating, transfer
-from test_upgrade import NEW, start, switch, wait_for_current_format
+from test_upgrade import NEW, start, switch
 from test_verify import ask, verify
 
 KEYS = 5_000_000 if FULL else 10_000
@@ -78,20 +76,15 @@ def measured_resize(cluster, resizer, shards):
     return [(peak_memory(node), max(keys, local_keys(node))) for node, keys in zip(cluster.nodes, before, strict=True)]
 
 
-@pytest.mark.parametrize("origin", [*["format 1"] * FULL, "current"])
+@pytest.mark.parametrize("spread", [*[True] * FULL, False], ids=lambda spread: "spread" if spread else "grouped")
 @pytest.mark.heavy
-def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, released, resizer, origin, bounded):
+def test_one_shard_on_three_nodes_grows_to_six_of_each_and_back(make_cluster, resizer, spread, bounded):
     bounded(4 * SECONDS)
-    is_old = origin == "format 1"
-    keys = KEYS if is_old else 10_000
-    cluster = start(make_cluster, released(1) if is_old else NEW, cluster__election_ms=1500)
+    keys = KEYS if spread else 10_000
+    cluster = start(make_cluster, NEW, cluster__election_ms=1500)
     first, founders = cluster.nodes[0], list(cluster.nodes)
     fill(first, keys)
-    if is_old:
-        for node in founders:
-            switch(cluster, node, NEW)
-            assert node is founders[-1] or "upgrade all nodes first" in ask(node, "shard", "resize", 2).stderr
-        wait_for_current_format(cluster)
+    if spread:
         # The clients' transactions then span shards. In the other run, the resize keeps their keys together.
         assert ask(first, "family", "add", "--spread", "account:", "queue:").returncode == 0
     with Clients(founders, keys) as clients:
@@ -168,43 +161,6 @@ def test_a_resize_survives_its_cli_and_its_leader_and_a_node_sleeps_through_reus
         client.hset(f"hash:{number}", mapping={"a": 1, "b": 2, "c": 3})
         assert client.object("encoding", f"hash:{number}") == "hashtable"
     assert verify(sleeper)[0] == 0
-
-
-@full_only
-def test_several_shards_that_format_1_wrote_are_resized(make_cluster, released):
-    cluster = start(make_cluster, released(1), cluster__shards=3)
-    first = cluster.nodes[0]
-    client = first.client()
-    with first.connect() as connection:
-        write_every_type(connection, "snapshot")
-        assert connection.call("SAVE") == "OK"
-        write_every_type(connection, "log")
-    fill(first, 300)
-    client.function_load(LIBRARY)
-    digest = client.script_load("return redis.call('GET', KEYS[1])")
-    cursor, scanned = client.scan(0, "key:*", 150)
-    for node in cluster.nodes:
-        switch(cluster, node, NEW)
-    wait_for_current_format(cluster)
-    client, expected = first.client(), content(first)
-
-    for shards in (5, 2):
-        ended = ask(first, "shard", "resize", shards)
-        assert ended.returncode == 0, ended.stderr
-        assert content(cluster.nodes[1]) == expected
-        for key in (f"key:{number}" for number in range(20)):
-            assert client.fcall("peek", 1, key) == client.evalsha(digest, 1, key) == client.get(key)
-    while cursor:
-        cursor, keys = client.scan(cursor, "key:*", 150)
-        scanned += keys
-    assert len(scanned) == len(set(scanned)) == 300
-
-    # Replay starts from the snapshots of format 1.
-    for node in cluster.nodes:
-        node.kill()
-    cluster.start().wait_until_led()
-    assert content(first) == expected
-    assert verify(first) == (0, ["consistent"] * 2)
 
 
 def test_an_export_during_a_resize_is_one_moment_of_all_shards(make_cluster, make_redis, resizer, tmp_path):
@@ -322,13 +278,12 @@ def test_a_resize_needs_room_for_its_largest_slot_within_the_disk_limit(make_nod
     assert client.exists(*keys) == 200
 
 
-@pytest.mark.parametrize("nodes", ["current", "one of format 2"])
+@pytest.mark.parametrize("nodes", ["current", "one of format 4"])
 def test_a_busy_sorted_set_moves_with_all_of_its_changes(make_cluster, released, resizer, nodes):
     """With `-s`, it prints the longest write. The tests of `keyspace::moves` count the bytes that move under the lock."""
     members = 500_000 if FULL and nodes == "current" else 30_000
-    cluster = start(make_cluster, NEW if nodes == "current" else released(2), cluster__shards=2)
+    cluster = start(make_cluster, NEW if nodes == "current" else released(4), cluster__shards=2)
     if nodes != "current":
-        # The old node could not read a patch, and must ignore that a page is marked as early.
         for node in cluster.nodes[:2]:
             switch(cluster, node, NEW)
     node, longest, writes = cluster.nodes[0], 0, 0

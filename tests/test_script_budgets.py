@@ -9,7 +9,6 @@ import pytest
 import redis
 
 from support.node import environment
-from support.sizes import full_only
 from support.waiting import wait_until
 
 COUNT = "for i = 1, ARGV[1] do redis.call('incr', KEYS[1]) end"
@@ -124,34 +123,3 @@ def test_a_script_of_several_seconds_runs_once_and_the_cluster_recovers(make_clu
     cluster.wait_until_ok()
     assert client.set("after", "1")
     wait_for_replicas(cluster, ["after", "begun", "ended"], ["1", "1", "1"])
-
-
-@full_only
-def test_budgets_and_digits_of_format_1_hold_until_the_last_node_is_upgraded(make_cluster, released):
-    cluster = make_cluster(3)
-    for node in cluster.nodes:
-        node.program = released(1)
-    cluster.start()
-
-    def upgrade(node):
-        node.stop()
-        node.program = None
-        node.start()
-        cluster.wait_until_ok()
-
-    for node in cluster.nodes[:2]:
-        upgrade(node)
-    client = cluster.nodes[0].client()
-    store = "redis.call('set', KEYS[1], 19.99)"
-    client.eval(store, 1, "before")
-    wait_for_replicas(cluster, ["before"], ["19.989999999999998"])
-    assert client.config_get("script-max-*") == {"script-max-memory": "134217728", "script-max-steps": "50000000"}
-    for name in "script-max-memory", "script-max-steps":
-        with pytest.raises(redis.ResponseError, match="upgrade all nodes"):
-            client.config_set(name, 10_000_000)
-
-    upgrade(cluster.nodes[2])
-    wait_until(lambda: client.eval("return redis.call('echo', 0.1)", 0) == "0.1", "the leader leaves format 1")
-    client.eval(store, 1, "after")
-    wait_for_replicas(cluster, ["before", "after"], ["19.989999999999998", "19.99"])
-    assert cluster.leader().client().config_set("script-max-steps", 10_000_000)

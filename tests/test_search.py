@@ -276,7 +276,9 @@ def test_definitions_and_aliases(make_cluster):
         writer.call("SELECT", 1)
         writer.call("FLUSHDB")
         assert error(writer, "FLUSHALL", "LATER") and reader.call("FT._LIST") == [b"real"]
-        assert "512 KiB" in error(reader, "FT.CREATE", "x", "PREFIX", 200, *["p" * 4000] * 200, "SCHEMA", "n", "TAG")
+        large = "PREFIX", 1000, *["p" * 4000] * 1000, "SCHEMA", "n", "TAG"
+        assert [reader.call("FT.CREATE", name, *large) for name in "xy"] == ["OK", "OK"]
+        assert "8 MiB" in error(reader, "FT.CREATE", "z", *large)
         assert list(pipelined(one, [("SET", "a", 1), ("FLUSHALL",), ("GET", "a")])) == ["OK", "OK", None]
         assert reader.call("FT._LIST") == []
         assert error(reader, "FT.SEARCH", "i", "*") == "Unknown index name"

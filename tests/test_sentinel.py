@@ -7,7 +7,6 @@ import redis
 
 from support.certificates import connect
 from support.resp import Closed, Connection, ReplyError, command
-from support.sizes import full_only
 from support.waiting import wait_until
 
 
@@ -247,22 +246,6 @@ def test_the_idle_timeout_spares_the_connection_of_a_lookup(node, keep):
     ordinary.call("CONFIG", "SET", "timeout", 1)
     assert ordinary.closed() == b""
     assert master(sentinel) == node.redis_address
-
-
-@full_only
-def test_an_upgraded_node_names_itself_among_format_1_nodes(make_cluster, released, keep):
-    cluster = make_cluster(3)
-    node = cluster.nodes[0]
-    for other in cluster.others(node):
-        other.program = released(1)
-    cluster.start()
-    connection = keep(node.connect())
-    assert wait_until(lambda: master(connection), "a master") == node.redis_address
-    assert listed(connection, "REPLICAS") == set()
-    for rule in ("+SENTINEL", "(~* +sentinel|masters)", "-piccolo|verify"):
-        with pytest.raises(ReplyError, match="upgrade all nodes first"):
-            connection.call("ACL", "SETUSER", "app", rule)
-    assert connection.call("ACL", "SETUSER", "app", "+piccolo") == "OK"
 
 
 def test_a_pause_spares_the_sentinel_port(make_node, keep):

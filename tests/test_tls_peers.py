@@ -14,7 +14,7 @@ from support.certificates import ECDSA, EXPIRED, FUTURE, VALID, Authority, conne
 from support.cluster import Cluster
 from support.errors import call_when_led
 from support.node import options, run
-from support.releases import each_release
+from support.releases import PREVIOUS, each_release
 from support.resp import Closed
 
 
@@ -104,7 +104,7 @@ def test_stalled_handshakes_are_closed_and_large_values_replicate(make_cluster, 
                 pass
 
 
-@pytest.mark.parametrize("release", [pytest.param(None, id="current"), *each_release()])
+@pytest.mark.parametrize("release", [pytest.param(None, id="current"), *each_release(oldest=PREVIOUS)])
 def test_a_rolling_switch_to_mutual_tls_loses_nothing(make_cluster, ca, released, tmp_path, release):
     cluster = make_cluster(3)
     for node in cluster.nodes:

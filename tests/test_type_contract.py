@@ -1,4 +1,4 @@
-"""What every extension type must do. A new type adds a row to `TYPES`; `crates/values` has a test that it does."""
+"""What every extension type must do. A new type adds a row to `TYPES`; `crates/extension-types` has a test that it does."""
 
 import socketserver
 import threading

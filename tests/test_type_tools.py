@@ -1,4 +1,4 @@
-"""JSON documents, arrays and Bloom filters in imports, exports, introspection and clusters of two versions."""
+"""JSON documents, arrays and Bloom filters in imports, exports and introspection."""
 
 import json
 import os
@@ -7,13 +7,10 @@ import pytest
 
 from support.importing import Follower, imports, url
 from support.node import run
-from support.resp import ReplyError, command
+from support.resp import command
 from support.value_types import ARRAYS, MODULES, RECORDED, connect, content, start_aof, write
-from support.waiting import wait_until
 from support.web import metrics, result
 from test_dumps import address
-from test_upgrade import NEW, switch, wait_for_current_format
-from test_verify import verify
 
 EXPECTED = json.loads((RECORDED / "content.json").read_text())
 ONLY_CLASSIC = {"plain": EXPECTED["plain"]}
@@ -49,10 +46,6 @@ def export(node, path, *options, code=0):
 
 def losses(report):
     return {each["reason"]: each["count"] for each in report["not_taken"]}
-
-
-def not_imported(source, node, *options, **more):
-    return losses(json.loads(imports(source, node, "--json", *options, code=3, **more).splitlines()[0]))
 
 
 @pytest.mark.quick
@@ -160,88 +153,3 @@ def test_http_returns_a_deep_document_and_counts_its_commands(node):
     assert result(node, "/json.set/doc/$", b"[" * 127 + b"]" * 127) == "OK"
     assert json.dumps(result(node, "/json.resp/doc")).count('["["') == 127
     assert metrics(node)['redis_commands_total{cmd="json.resp"}'] == 1
-
-
-@pytest.fixture
-def mixed(make_cluster, released, request):
-    """A cluster in format 3. Its first node runs that release."""
-    cluster = make_cluster(getattr(request, "param", 2), cluster__shards=4)
-    cluster.nodes[0].program = released(3)
-    cluster.start()
-    cluster.wait_for(lambda status: status["cluster"]["format"] == 3, "format 3 is in use", node=cluster.nodes[1])
-    return cluster
-
-
-def upgrade(cluster):
-    switch(cluster, cluster.nodes[0], NEW)
-    wait_for_current_format(cluster)
-
-
-def test_an_old_node_gets_no_rule_or_setting_that_it_cannot_read(mixed):
-    def rules(connection):
-        categories = [b"@" + name for name in connection.call("ACL", "CAT")]
-        return {b"+" + name for name in categories + connection.call("COMMAND", "LIST")}
-
-    events = "notify-keyspace-events"
-    with connect(mixed.nodes[0]) as old, connect(mixed.nodes[1]) as new:
-        newer = rules(new) - rules(old)
-        assert newer > {b"+@json", b"+@array", b"+@bloom", b"+json.set", b"+arset"}
-        new.call("ACL", "SETUSER", "app", *rules(old))
-        new.call("ACL", "DELUSER", "app")
-        refused = [("ACL", "SETUSER", "app", rule) for rule in [*newer, "(~a -@JSON)", "+arget|key"]]
-        refused.append(("CONFIG", "SET", events, "Ka"))
-        for words in refused:
-            with pytest.raises(ReplyError, match="upgrade all nodes first"):
-                new.call(*words)
-        for letters in b"AK", b"g$lshzxetdK":
-            new.call("CONFIG", "SET", events, letters)
-            assert new.call("CONFIG", "GET", events)[1] == letters
-        assert new.call("MODULE", "LIST") == new.call("HELLO")[-1] == []
-        assert new.call("COMMAND", "LIST", "FILTERBY", "MODULE", "ReJSON") == []
-        assert b"module:" not in new.call("INFO", "modules")
-        upgrade(mixed)
-        wait_until(lambda: new.call("MODULE", "LIST"), "the modules are listed")
-        for words in refused:
-            assert new.call(*words) == "OK"
-
-
-def test_imports_skip_the_types_until_all_nodes_have_them(mixed, make_redis, follow):
-    old, new = mixed.nodes
-    source = make_redis("--repl-diskless-sync-delay", "0", version="redis-8.8")
-    write(source, ARRAYS[0])
-    reports = []
-    for node in old, new:
-        assert not_imported(RECORDED / "dump.rdb", node) == COUNTS
-        assert not_imported(url(source), node) == {"values of the type array": 2}
-        reports.append(not_imported(RECORDED / "appendonlydir", node, "--flush"))
-        assert content(node) == ONLY_CLASSIC
-    assert reports[0] == reports[1]
-    assert reports[0]["JSON.MSET commands (not supported)"] == 1
-    # To an old node the command is unknown, so no node may refuse its batch for lack of memory.
-    new.client().config_set("maxmemory", 1)
-    unknown = command("ARSET", "plain", 0, "x")
-    assert not_imported("-", new, "--replace", stdin=unknown) == {"ARSET commands (not supported)": 1}
-    new.client().config_set("maxmemory", 0)
-    assert verify(new) == (0, ["consistent"] * 4)
-    assert "values of the type array: 2" in follow(source, new, "--flush").stop(code=3)
-    upgrade(mixed)
-    assert "more value types" in follow(source, new).stop()
-    assert content(new) == content(source)
-
-
-@pytest.mark.parametrize("mixed", [3], indirect=True)
-def test_a_script_across_shards_stores_no_type_that_an_old_node_lacks(mixed, node):
-    old, new, _ = mixed.nodes
-    assert run("node", "drain", mixed.name(old), "--address", address(new), cwd=new.folder).returncode == 0
-    script = "redis.call('set', 'a', 1) redis.call('set', 'b', 1) return redis.call(unpack(ARGV))"
-    with connect(node) as current, connect(new) as connection:
-        current.call("ARSET", "c", 0, "x")
-        for words, error in (
-            (["ARSET", "c", 0, "x"], "Unknown"),
-            (["RESTORE", "c", 0, current.call("DUMP", "c")], "Bad data"),
-        ):
-            with pytest.raises(ReplyError, match=error):
-                connection.call("EVAL", script, 2, "a", "b", *words)
-        with pytest.raises(ReplyError, match="uses format 3"):
-            connection.call("ARSET", "c", 0, "x")
-    assert verify(new) == (0, ["consistent"] * 4)

@@ -1,4 +1,4 @@
-"""Rolling upgrades from the releases, and rollbacks to them."""
+"""Rolling upgrades from the previous release and rollbacks to it, and upgrades of older releases by a stop of all nodes."""
 
 import itertools
 import re
@@ -19,7 +19,7 @@ from support.errors import is_outage
 from support.format4 import check_indexes, wait_until_cold, write_cold_values, write_extension_types, write_indexes
 from support.history import Load
 from support.node import environment
-from support.releases import CURRENT_FORMAT, each_release
+from support.releases import CURRENT_FORMAT, PREVIOUS, each_release
 from support.resp import ReplyError, command
 from support.sizes import FULL, full_only
 from support.tiering import COLD
@@ -31,7 +31,6 @@ from test_verify import ask, verify
 
 NEW = None
 FORMAT_STARTS = f"all nodes support format {CURRENT_FORMAT}: the cluster uses it now"
-PRICE = "redis.call('set', KEYS[1], 19.99) return redis.call('get', KEYS[1])"
 
 
 def start(make_cluster, program, **settings):
@@ -46,6 +45,15 @@ def switch(cluster, node, program):
     node.program = program
     node.start()
     cluster.wait_until_ok().wait_until_caught_up()
+
+
+def restart_all(cluster, nodes, program):
+    """Kills all nodes, and starts these with that binary."""
+    for node in cluster.nodes:
+        node.kill()
+    for node in nodes:
+        node.program = program
+        node.spawn()
 
 
 def wait_for_current_format(cluster):
@@ -80,20 +88,17 @@ def assert_refuses_to_start(cluster, node, program):
     cluster.wait_until_ok()
 
 
-@pytest.mark.parametrize("release", each_release(brief=True, oldest=2))
 @pytest.mark.parametrize("shards", [1, 4] if FULL else [4])
 def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
-    make_cluster, released, tmp_path, release, shards
+    make_cluster, released, tmp_path, shards
 ):
-    """Format 1 has no transactions across shards and no consistency checks, so it has a test of its own."""
-    old = released(release)
+    old = released(PREVIOUS)
     cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
     first, second, last = cluster.nodes
     consistent = (0, ["consistent"] * shards)
-    if release >= 3:
-        # Otherwise the resizes would put the keys of each transaction on one shard.
-        prefixes = ("list:", "open:", "guarded:", "lists:", "sets:", "queues:")
-        assert ask(first, "family", "add", "--spread", *prefixes).returncode == 0
+    # Otherwise the resizes would put the keys of each transaction on one shard.
+    prefixes = ("list:", "open:", "guarded:", "lists:", "sets:", "queues:")
+    assert ask(first, "family", "add", "--spread", *prefixes).returncode == 0
 
     def data(node):
         return content(node, "*written_*")
@@ -116,8 +121,8 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
             stack.callback(load.stopping.set)
         roll(first, NEW)
         roll(second, NEW)
-        assert_held_at(cluster, release, first)
-        assert_held_at(cluster, release, last)
+        assert_held_at(cluster, PREVIOUS, first)
+        assert_held_at(cluster, PREVIOUS, last)
         write_through(first, "new")
         assert first.client().save()
         write_through(last, "old")
@@ -150,9 +155,8 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     assert verify(last) == consistent
 
 
-@pytest.mark.parametrize("release", each_release(brief=True, oldest=4))
-def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values(make_cluster, released, release):
-    old, names = released(release), []
+def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values(make_cluster, released):
+    old, names = released(PREVIOUS), []
     cluster = make_cluster(3, cluster__shards=2, storage__segment_size="1MiB")
     for node in cluster.nodes:
         node.program, node.enter = old, ["env", *map("=".join, COLD.items())]
@@ -201,50 +205,9 @@ def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values
 
 
 @full_only
-@pytest.mark.parametrize("shards", [1, 4])
-def test_a_rolling_upgrade_from_format_1_and_a_rollback_keep_all_data(make_cluster, released, tmp_path, shards):
-    old = released(1)
-    cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
-    first, second, last = cluster.nodes
-    with first.connect() as connection:
-        write_every_type(connection, "old")
-    load = cluster.load(pause=0.01)
-
-    switch(cluster, first, NEW)
-    switch(cluster, second, NEW)
-    assert ask(first, "shard", "lead", 0, "n1").returncode == 0
-    with first.connect() as connection:
-        write_every_type(connection, "mixed")
-        assert connection.call("SAVE") == "OK"
-        write_every_type(connection, "tail")
-        assert connection.call("EVAL", PRICE, 1, "price:mixed") == b"19.989999999999998"
-    assert_held_at(cluster, 1, first)
-    assert "upgrade all nodes first" in ask(first, "verify").stderr
-
-    def data():
-        return {name: value for name, value in content(first).items() if not name.startswith("0/k:")}
-
-    load.judge(tmp_path)
-    expected = data()
-    load = cluster.load(pause=0.01, name="k:again")
-    for node, program in ((first, old), (second, old), (first, NEW), (second, NEW), (last, NEW)):
-        switch(cluster, node, program)
-        load.acknowledged_after(time.monotonic())
-    wait_for_current_format(cluster)
-    assert verify(first) == (0, ["consistent"] * shards)
-    load.judge(tmp_path)
-    assert data() == expected
-    assert first.client().eval(PRICE, 1, "price:new") == "19.99"
-
-    assert_refuses_to_start(cluster, last, old)
-    assert verify(last) == (0, ["consistent"] * shards)
-
-
-@full_only
-@pytest.mark.parametrize("release", each_release())
-def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, released, release, tool, tmp_path):
+def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_cluster, released, tool, tmp_path):
     modules = tool("PICCOLO_NODE_MODULES")
-    cluster = start(make_cluster, released(release))
+    cluster = start(make_cluster, released(PREVIOUS))
     # Celery and RQ can drop a job that is in flight when their connection ends, on Redis too. So their own node
     # restarts while they are idle, and they must reconnect. BullMQ works through all three restarts.
     home = cluster.nodes[1]
@@ -301,15 +264,12 @@ def test_bullmq_celery_and_rq_run_every_job_through_a_rolling_upgrade(make_clust
     assert verify(home) == (0, ["consistent"])
 
 
+@full_only
 def test_an_upgraded_cluster_answers_busy_only_once_the_threshold_is_set(make_cluster, released):
     cluster = start(make_cluster, released(2))
     first = cluster.nodes[0]
-    switch(cluster, first, NEW)
-    with first.connect() as connection, pytest.raises(ReplyError, match="FORCE needs format 3"):
-        connection.call("SCRIPT", "KILL", "FORCE")
-    for node in cluster.others(first):
-        switch(cluster, node, NEW)
-    wait_for_current_format(cluster)
+    restart_all(cluster, cluster.nodes, NEW)
+    wait_for_current_format(cluster.wait_until_ok())
     with first.connect(60) as admin, first.connect(60) as caller, first.connect(60) as other:
         admin.call("CONFIG", "SET", "script-max-steps", 10**15)
         caller.send(command("EVAL", "while true do end", 0))
@@ -328,78 +288,8 @@ def test_an_upgraded_cluster_answers_busy_only_once_the_threshold_is_set(make_cl
             other.call("INCR", "counter")
 
 
-def test_lrm_eviction_waits_for_format_3(make_cluster, released):
-    cluster = start(make_cluster, released(2))
-    first, *others = cluster.nodes
-    cluster.stop(first)
-    first.program = NEW
-    client = first.start(PICCOLO_SETTINGS_MAXMEMORY_POLICY="volatile-lrm").client()
-    cluster.wait_until_ok().wait_until_caught_up()
-    first.wait_for_text("cannot store all of [settings] yet")
-    with pytest.raises(redis.ResponseError, match="not available until the cluster uses format 3"):
-        client.config_set("maxmemory-policy", "allkeys-lrm")
-    assert client.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
-    for node in others:
-        switch(cluster, node, NEW)
-    stored = {"maxmemory-policy": "volatile-lrm"}
-    wait_until(lambda: client.config_get("maxmemory-policy") == stored, "the initial value is stored")
-    assert client.config_set("maxmemory-policy", "allkeys-lrm")
-
-
-def test_a_search_in_a_transaction_waits_for_format_4(make_cluster, released):
-    cluster = start(make_cluster, released(3))
-    first = cluster.nodes[0]
-    switch(cluster, first, NEW)
-    with first.connect() as connection:
-        connection.call("MULTI")
-        with pytest.raises(ReplyError, match="uses format 3"):
-            connection.call("FT.SEARCH", "i", "*")
-        with pytest.raises(ReplyError, match="EXECABORT"):
-            connection.call("EXEC")
-
-
-def test_more_databases_wait_for_format_3(make_cluster, released):
-    cluster = start(make_cluster, released(2))
-    first, *others = cluster.nodes
-    cluster.stop(first)
-    first.program = NEW
-    client = first.start(PICCOLO_SETTINGS_DATABASES="64").client()
-    cluster.wait_until_ok().wait_until_caught_up()
-    first.wait_for_text("cannot store all of [settings] yet")
-    with pytest.raises(redis.ResponseError, match="fixed while the cluster uses format 2"):
-        client.config_set("databases", 17)
-    assert client.config_set("databases", 16) and client.set("key", "kept") and client.swapdb(0, 15)
-    for words in ("SELECT", 16), ("SWAPDB", 15, 16), ("EVAL", "redis.call('select', 16)", 0):
-        with pytest.raises(redis.ResponseError, match="DB index is out of range"):
-            client.execute_command(*words)
-    assert verify(first) == (0, ["consistent"])
-    for node in others:
-        switch(cluster, node, NEW)
-    wait_until(lambda: client.config_get("databases") == {"databases": "64"}, "the initial value is stored")
-    assert client.swapdb(15, 63) and first.client(db=63).get("key") == "kept"
-
-
-@full_only
-def test_an_initial_value_with_newer_event_classes_waits_for_format_2(make_cluster, released):
-    cluster = start(make_cluster, released(1))
-    first, *others = cluster.nodes
-    cluster.stop(first)
-    first.program = NEW
-    client = first.start(PICCOLO_SETTINGS_NOTIFY_KEYSPACE_EVENTS="KEAo").client()
-    cluster.wait_until_ok().wait_until_caught_up()
-    first.wait_for_text("cannot store all of [settings] yet")
-
-    def classes():
-        return client.config_get("notify-keyspace-events")["notify-keyspace-events"]
-
-    assert classes() == ""
-    for node in others:
-        switch(cluster, node, NEW)
-    wait_until(lambda: "o" in classes(), "the initial value is stored")
-
-
 def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, released):
-    cluster = start(make_cluster, released(2), cluster__shards=3)
+    cluster = start(make_cluster, released(PREVIOUS), cluster__shards=3)
     switch(cluster, cluster.nodes[0], NEW)
     clients = [node.client() for node in cluster.nodes]
     source = "#!lua name={0}\nredis.register_function('{0}', function() return 1 end)"
@@ -417,35 +307,119 @@ def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, rele
                 client.fcall("passing", 1, key)
 
 
-@full_only
-def test_client_commands_skip_nodes_of_format_1(make_cluster, released):
-    cluster = start(make_cluster, released(1))
+@pytest.mark.parametrize("release", each_release(brief=True))
+@pytest.mark.parametrize("lost", [0, 1], ids=["all return", "one is gone"])
+def test_a_cluster_of_any_release_opens_after_a_stop_of_all_nodes(make_cluster, released, tmp_path, release, lost):
+    cluster = start(make_cluster, released(release), cluster__shards=4, storage__segment_size="1MiB")
+    first, returning = cluster.nodes[0], cluster.nodes[: 3 - lost]
+    with first.connect() as connection:
+        write_every_type(connection, "written_snapshot")
+        assert connection.call("SAVE") == "OK"
+        write_every_type(connection, "written_tail")
+    expected = content(first, "*written_*")
+    with ExitStack() as stack:
+        # Format 1 has no transactions across shards. In the others, the kill may leave some prepared.
+        loads = [cluster.load(kind, clients=3, pause=0.01) for kind in (Load, TransactionLoad)[:release]]
+        for load in loads:
+            stack.callback(load.stopping.set)
+            load.acknowledged_after(time.monotonic())
+        restart_all(cluster, returning, NEW)
+        for node in returning:
+            node.wait_until_ready(60)
+            assert cluster.status(node)["cluster"]["format"] >= PREVIOUS
+        for load in loads:
+            load.acknowledged_after(time.monotonic())
+            load.judge(tmp_path)
+    assert content(first, "*written_*") == expected
+    if lost:
+        # It holds the cluster at the previous format until it returns.
+        assert cluster.status(first)["cluster"]["format"] == PREVIOUS
+        cluster.nodes[2].program = NEW
+        cluster.nodes[2].start()
+    wait_for_current_format(cluster.wait_until_ok())
+    assert verify(first) == (0, ["consistent"] * 4)
+
+
+def test_a_resize_of_an_older_release_ends_after_a_stop_of_all_nodes(make_cluster, released):
+    cluster = start(make_cluster, released(3), cluster__shards=2)
+    first = cluster.wait_until_balanced().nodes[0]
+    values = {f"key:{number}": "x" * 1000 for number in range(5000)}
+    first.client().mset(values)
+    with first.connect() as connection:
+        connection.call("PICCOLO", "SHARD", "RESIZE", 5)
+    cluster.wait_for(lambda status: status["resize"], "the resize has begun", node=first)
+    restart_all(cluster, cluster.nodes, NEW)
+    cluster.wait_until_ok()
+    cluster.wait_for(lambda status: not status["resize"] and len(status["shards"]) == 5, "it ends", 120, first)
+    assert first.client().mget(*values) == list(values.values())
+    assert verify(first) == (0, ["consistent"] * 5)
+
+
+def test_the_survivor_of_an_older_release_serves_after_a_recovery(make_cluster, released):
+    cluster = start(make_cluster, released(3))
+    first = cluster.nodes[0]
+    first.client().set("key", "kept")
+    wait_until(lambda: first.read_local("GET", "key"), "the replica has the key")
+    restart_all(cluster, [first], NEW)
+    cluster.wait_for(lambda status: status["cluster"]["state"] == "no_quorum", "it has no quorum", node=first)
+    wait_until(lambda: ask(first, "recover", "--yes").returncode == 0, "it recovers", 60, 0.5)
+    first.wait_until_ready(60)
+    assert first.client().get("key") == "kept"
+
+
+@pytest.mark.parametrize("release", each_release(brief=True)[:-1])
+def test_a_peer_of_an_older_release_is_refused_and_nothing_is_harmed(make_cluster, released, release):
+    old = released(release)
+    cluster = start(make_cluster, old, cluster__shards=2)
     first, second, last = cluster.nodes
-    switch(cluster, first, NEW)
-    switch(cluster, second, NEW)
-    with first.connect() as admin, second.connect() as upgraded, last.connect() as outdated:
-        for connection in (upgraded, outdated):
-            connection.call("CLIENT", "SETNAME", "worker")
-        assert admin.call("CLIENT", "LIST", "NAME", "worker").endswith(b" node=n2\n")
-        assert admin.call("CLIENT", "PAUSE", 60_000, "WRITE") == "OK"
-        assert outdated.call("SET", "k", 1) == "OK"
-        assert admin.call("CLIENT", "UNPAUSE") == "OK"
-        assert admin.call("CLIENT", "KILL", "NAME", "worker") == 1
-        assert admin.call("CLIENT", "KILL", "ID", outdated.call("CLIENT", "ID")) == 1
-        # This comes last: format 1 sends no heartbeats while it applies it, so its peers may drop it.
-        assert admin.call("RPUSH", "list", *[b"x"] * 1_100_000) == 1_100_000
-        wait_until(lambda: last.read_local("LLEN", "list") == 1_100_000, "the old node applies the command")
+    last.client().set("before", 1)
+
+    def upgrade(node):
+        cluster.stop(node)
+        node.program = NEW
+        node.spawn().wait_for_text("either upgrade all nodes to 0.4.0 first, or stop all nodes")
+
+    def refusal(node, *words):
+        with node.connect(timeout=30) as connection, pytest.raises(ReplyError, match=r"^CLUSTERDOWN") as refused:
+            connection.call(*words)
+        return str(refused.value)
+
+    upgrade(first)
+    last.wait_for_text("stop all nodes")
+    for words in ("GET", "before"), ("SET", "never", 1), ("PUBLISH", "channel", "never"), ("PICCOLO", "VERIFY"):
+        refusal(first, *words)
+    assert "stop all nodes" in refusal(first, "GET", "before")
+    recovery = ask(first, "recover", "--yes")
+    assert recovery.returncode != 0
+    assert "stop all nodes" in recovery.stderr
+    assert last.client().set("beside", 1)
+
+    # Two upgraded nodes have a quorum, but leave the format alone while the old one runs. Otherwise that would take 5 s.
+    upgrade(second)
+    wait_until(lambda: second.client().info("server")["uptime_in_seconds"] > 7, "they have had the time", 30, 0.2)
+    for node in first, second:
+        assert cluster.status(node)["cluster"]["format"] == release
+        assert "stop all nodes" in refusal(node, "SET", "never", 1)
+    for node in first, second:
+        cluster.stop(node)
+    for node in first, second:
+        node.program = old
+        node.spawn()
+    cluster.wait_until_ok()
+    assert [first.client().get(key) for key in ("before", "beside", "never")] == ["1", "1", None]
 
 
-@full_only
-def test_format_1_receives_an_entry_that_is_sent_from_the_log_without_a_copy(make_cluster, released):
-    cluster = start(make_cluster, released(1))
-    first, second, _ = cluster.nodes
-    switch(cluster, first, NEW)
-    assert ask(first, "shard", "lead", 0, "n1").returncode == 0
-    value = "".join(map(str, range(100_000)))
-    first.client().set("large", value)
+def test_a_cluster_that_a_lost_node_holds_at_an_older_format_is_upgraded_node_by_node(make_cluster, released):
+    cluster = make_cluster(3)
+    first, second, lost = cluster.nodes
+    first.program, second.program, lost.program = released(PREVIOUS), released(PREVIOUS), released(3)
+    assert cluster.start().status(first)["cluster"]["format"] == 3
+    first.client().set("key", "kept")
     cluster.wait_until_caught_up()
-    cluster.stop(first)
-    cluster.leader(among=cluster.running())
-    assert second.client().get("large") == value
+    lost.kill()
+    for node in first, second:
+        node.kill()
+        node.program = NEW
+        node.spawn().wait_until_ready(60)
+        assert cluster.status(node)["cluster"]["format"] == PREVIOUS
+        assert first.client().get("key") == second.client().get("key") == "kept"

@@ -7,7 +7,6 @@ import pytest
 
 from support.cluster import voters
 from support.resp import command
-from support.sizes import full_only
 from support.waiting import wait_until
 
 
@@ -90,24 +89,3 @@ def test_waitaof_syncs_a_log_that_is_never_synced(make_node, tmp_path):
             connection.call("INCR", "k")
             assert connection.call("WAITAOF", 1, 0, 0) == [1, 0]
         assert syncs() >= before + 10
-
-
-@full_only
-def test_format_1_nodes_are_neither_overcounted_nor_waited_for(make_cluster, released):
-    cluster = make_cluster(3)
-    new, _, old = cluster.nodes
-    old.program = released(1)
-    cluster.start()
-    for leader, in_logs, on_disks in [(new, 2, [1, 1]), (old, 1, [0, 0])]:
-        with new.connect() as connection:
-
-            def leads(leader=leader, connection=connection):
-                connection.send(command("PICCOLO", "SHARD", "LEAD", 0, cluster.name(leader)))
-                connection.reply()
-                return cluster.leader_of(cluster.status(new)) is leader
-
-            wait_until(leads, "the leadership has moved", interval=0.05)
-            connection.call("SET", "k", 1)
-            assert connection.call("WAIT", 2, 0) == in_logs
-            assert connection.call("WAITAOF", 1, 2, 0) == on_disks
-            assert connection.call("SAVE") == "OK"

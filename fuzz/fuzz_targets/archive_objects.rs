@@ -4,6 +4,6 @@
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    objects::envelope::check_parser(bytes);
+    backup_store::envelope::check_parser(bytes);
     coordinator::archive::format::check_parsers(bytes);
 });

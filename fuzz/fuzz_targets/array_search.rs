@@ -5,7 +5,7 @@ use golden::Value;
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, reason = "others use more of it")]
-#[path = "../../crates/commands/tests/in_process/mod.rs"]
+#[path = "../../crates/engine/tests/in_process/mod.rs"]
 mod in_process;
 
 fuzz_target!(|input: &[u8]| {

@@ -4,10 +4,10 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../crates/commands/tests/feed/mod.rs"]
+#[path = "../../crates/engine/tests/feed/mod.rs"]
 mod feed;
 #[allow(dead_code, reason = "others use more of it")]
-#[path = "../../crates/commands/tests/in_process/mod.rs"]
+#[path = "../../crates/engine/tests/in_process/mod.rs"]
 mod in_process;
 
 fuzz_target!(|lines: &[u8]| feed::check(lines));

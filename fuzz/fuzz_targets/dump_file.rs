@@ -6,7 +6,7 @@
 use libfuzzer_sys::fuzz_target;
 use rdb::auxiliary::{decode_pairs, encode_pairs};
 
-#[path = "../../crates/commands/tests/payloads/mod.rs"]
+#[path = "../../crates/engine/tests/payloads/mod.rs"]
 mod payloads;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -2,8 +2,8 @@
 //! same bytes, and applying those does not panic.
 #![no_main]
 
-use commands::log::{BatchHeader, decode, encode};
-use commands::{Growth, Meter, WriteContext, apply, growth};
+use engine::log::{BatchHeader, decode, encode};
+use engine::{Growth, Meter, WriteContext, apply, growth};
 use keyspace::ShardState;
 use libfuzzer_sys::fuzz_target;
 

@@ -5,7 +5,7 @@
 use libfuzzer_sys::fuzz_target;
 
 #[allow(dead_code, reason = "another target uses the rest")]
-#[path = "../../crates/commands/tests/payloads/mod.rs"]
+#[path = "../../crates/engine/tests/payloads/mod.rs"]
 mod payloads;
 
 fuzz_target!(|value: &[u8]| payloads::check(value));

@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../crates/commands/tests/codecs/mod.rs"]
+#[path = "../../crates/engine/tests/codecs/mod.rs"]
 mod codecs;
 
 fuzz_target!(|input: &[u8]| {

@@ -3,7 +3,7 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[path = "../../crates/commands/tests/filters/mod.rs"]
+#[path = "../../crates/engine/tests/filters/mod.rs"]
 mod filters;
 
 fuzz_target!(|input: &[u8]| {

@@ -2,6 +2,7 @@
 require('./dashboard/harness').run({
   ...require('./dashboard/alerts'),
   ...require('./dashboard/data'),
+  ...require('./dashboard/edits'),
   ...require('./dashboard/keys'),
   ...require('./dashboard/operations'),
   ...require('./dashboard/search'),

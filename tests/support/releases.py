@@ -1,4 +1,4 @@
-"""The released versions. CI builds those of formats 2 to 4, and `cargo xtask test --full` all of them."""
+"""The released versions. CI builds those of formats 3 and 4, and `cargo xtask test --full` all of them."""
 
 import pytest
 
@@ -6,6 +6,8 @@ from .sizes import FULL
 
 RELEASES = (1, 2, 3, 4)
 """The format of each release, oldest first. `xtask/src/tools/releases.rs` has their commits."""
+PREVIOUS = RELEASES[-1]
+"""The only release whose nodes can share a cluster with the binary under test."""
 CURRENT_FORMAT = 5
 """The newest format of the binary under test."""
 

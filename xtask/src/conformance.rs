@@ -243,7 +243,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         let Some(redis) = redis else {
             ensure!(
                 options.suite.is_none(),
-                "--suite {name} needs {MODULES_ORACLE}; see CONTRIBUTING.md"
+                "--suite {name} needs {MODULES_ORACLE}; see tests/README.md"
             );
             println!("SKIPPED the suite `{name}`: {MODULES_ORACLE} is not set");
             continue;

@@ -119,6 +119,12 @@ fn stage(source: &Path, binary: &Path, tree: &Path) -> Result<()> {
         "ARCHITECTURE.md",
         "CONTRIBUTING.md",
         "benches/README.md",
+        "crates/coordinator/README.md",
+        "crates/extension-types/README.md",
+        "crates/handlers/README.md",
+        "crates/server/README.md",
+        "crates/sim/README.md",
+        "crates/web/README.md",
         "deploy/Dockerfile",
         "deploy/compose.yaml",
         "deploy/helm",
@@ -126,7 +132,9 @@ fn stage(source: &Path, binary: &Path, tree: &Path) -> Result<()> {
         "deploy/monitoring",
         "deploy/piccolo.service",
         "examples",
+        "tests/README.md",
         "tests/programs/failover_client.go",
+        "xtask/README.md",
     ] {
         copy(&source.join(name), &tree.join(DOC).join(name))?;
     }

@@ -142,7 +142,7 @@ pub(crate) fn run(workspace: &Workspace, report: &mut Report, suite: Suite, stag
 fn bring_releases(workspace: &Workspace, report: &mut Report, suite: Suite) -> Variables {
     let (releases, build) = match suite {
         Suite::Full => (&RELEASES[..], Build::Optimized),
-        _ => (&RELEASES[1..], Build::Quick),
+        _ => (&RELEASES[RELEASES.len() - 2..], Build::Quick),
     };
     let binaries = releases.iter().filter_map(|release| {
         let name = format!("format {} build", release.format);

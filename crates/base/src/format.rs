@@ -23,6 +23,9 @@ pub enum Format {
 impl Format {
     /// The format of a node that does not know the cluster's yet.
     pub const FIRST: Format = Format::V1;
+    /// The oldest format in which this version serves clients: that of the previous release. Entries of older formats are still replayed,
+    /// and a node writes them from its start until the cluster has left such a format (ADR 68).
+    pub const OLDEST_SERVED: Format = Format::V4;
     /// The newest format that this version supports.
     pub const LATEST: Format = Format::V5;
 
@@ -76,7 +79,7 @@ macro_rules! features {
     };
 }
 
-// The features of a released format never change.
+// The features of a released format never change. One is deleted when no code asks for it any more.
 features! {
     V2 {
         /// The options and subcommands that Redis and Valkey have added since 7.2.
@@ -89,8 +92,6 @@ features! {
         NewerPayloads,
         /// Fields of hashes can expire.
         FieldExpiry,
-        /// CLIENT NO-TOUCH, and idle times that cover the reads of all replicas.
-        NoTouch,
         /// Each entry carries a memory budget.
         MemoryBudgets,
         /// The limits of scripts are settings, and a call is charged for its work.
@@ -101,22 +102,12 @@ features! {
         ScriptsAsRedis8,
         /// Commands, transactions and scripts span shards.
         CrossShard,
-        /// Shard 0 owns the function libraries, and distributes them.
-        SharedLibraries,
         /// Slots move, and the number of shards changes.
         Resize,
         /// Zones, standby replicas, balancing by size, and a changeable number of replicas.
         Placement,
         /// Replicas compare digests of their state.
         ConsistencyChecks,
-        /// A backup takes a snapshot of all shards.
-        Capture,
-        /// The cluster map holds the time of the bootstrap.
-        BootstrapTime,
-        /// A node receives the events and script calls of shards that it has no replica of.
-        RemoteEvents,
-        /// The keyspace event classes `o` and `c`, and subkey channels.
-        EventClasses,
     }
     V3 {
         /// WATCH, FUNCTION, SCRIPT and reads of whole shards wait for prepared transactions.
@@ -137,24 +128,8 @@ features! {
         LinearSpeculation,
         /// Intersections, differences and stored selections across shards copy only the part of a source that matters.
         PartialCopies,
-        /// Large replies to forwarded requests travel in pieces.
-        LargeReplies,
-        /// Nodes tell each other of a SCAN on the cluster port.
-        ScanAnnouncements,
         /// A change of settings and the deletion of a library travel alone.
         Deltas,
-        /// The policies `allkeys-lrm` and `volatile-lrm`.
-        LrmEviction,
-        /// `client-output-buffer-limit` is a setting of the cluster.
-        OutputLimits,
-        /// ACL rules can name further subcommands of `CLUSTER`, `PICCOLO` and `SENTINEL`.
-        SubcommandRules,
-        /// A cluster with one primary shows a second one to some cluster clients.
-        Deputy,
-        /// A node without `redis.password` requires that of the others.
-        InheritedPassword,
-        /// Followers keep log space for new leaders and for releasing locks.
-        LogReserve,
         /// All participants of a transaction vote, any of them can decide it, and the requests of many clients share one.
         BatchCommit,
         /// The cluster map holds the format that the cluster began with.
@@ -165,34 +140,18 @@ features! {
         MovedPatches,
         /// An import remembers its source after slots have moved.
         KeptImportSource,
-        /// Nodes archive their snapshots and logs.
-        Archive,
         /// Lost quorums can be restored in place.
         Recovery,
-        /// An import applies commands whose data flows between shards.
-        AtomicImport,
         /// The log of shard 0 orders all Pub/Sub messages.
         OrderedMessages,
     }
     V4 {
-        /// A node can ask any leader for the outcome of a write that it has forwarded, and can withdraw a blocking command.
-        Inquiries,
         /// Shards record the outcome of the requests that an arbiter commits for other nodes.
         Receipts,
-        /// Each script of a transaction across shards draws its own random numbers.
-        ScriptSeeds,
         /// The time of a shard is set back after wrong clocks, and so is that of restore points.
         TimeCorrections,
         /// The slot map drops the planes of removed families.
         PrunedFamilies,
-        /// The balancer gives slow nodes no leadership.
-        SlowNodes,
-        /// A node can ask for the events that it has missed.
-        ResumedEvents,
-        /// A node reports that a long step delays its heartbeats.
-        StallReports,
-        /// Publishers wait for a node that is still delivering, and count the subscribers of a slow one from its table.
-        LateCounts,
         /// One step of a speculation runs many scripts that span shards.
         ScriptStretches,
         /// A blocking command that finds an element, a read-only script and WATCH share the commit of their pipeline.
@@ -239,6 +198,14 @@ features! {
         /// The matches of JSON paths, the candidates of geographic searches and the ids of trims count against a command's memory. `XREAD`
         /// returns no part of its reply, and arithmetic on documents stops at the hard limit.
         MemoryCharges,
+        /// JSON floats are read with correct rounding, and integers calculate and compare in all their 64 bits.
+        ExactJsonNumbers,
+        /// A write is refused if an index could not take its key.
+        IndexedSizeLimit,
+        /// Definitions of indexes have their own limit and the option `INDEXALL`, and a shard logs only the changes of its settings.
+        ManyIndexes,
+        /// The entries that are in flight together share the limit on the replies to writes.
+        SharedReplyLimit,
     }
 }
 

@@ -10,7 +10,7 @@
 //! - `indexes`, `description`, `index_commands`: search indexes and their aliases.
 //! - `replica`, `psync`, `spool`: a replication connection. `writes`: the commands in it or in an AOF.
 //! - `extras`: what only a server's snapshot shows. `unreplicated`: what its stream does not determine.
-//! - `window`: how much is in flight. `ledger`, `clocks`, `memory`: keys that the target accepts and then loses.
+//! - `window`: how much is in flight. `ledger`, `presence`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 //! - `startup`: a new node loads the file of a Redis.
@@ -37,6 +37,7 @@ mod parser_checks;
 #[cfg(test)]
 mod parser_tests;
 mod position;
+mod presence;
 mod psync;
 mod redis_cluster;
 mod replay;

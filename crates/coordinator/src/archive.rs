@@ -1,8 +1,12 @@
 //! Continuous backup: archives snapshots and log entries, and restores shards from them (docs/adr/0042-continuous-backup.md).
 //!
+//! A *base* is an archived snapshot of a shard. A *point* is a restorable state: one log position per shard, taken from a *cut*, which
+//! shows all shards at one moment.
+//!
 //! - [`mod@format`]: the names and contents of the objects.
-//! - `archiver`: the leader of shard 0 takes a cut at regular times, has replicas upload their logs up to it, and stores a *point*.
-//! - `upload`: the calls that a replica answers for it. `retention`: what is deleted.
+//! - `archiver`: the leader of shard 0 takes a cut periodically, has replicas upload their logs up to it, and stores a point.
+//! - `upload`: the replicas' side of those uploads.
+//! - `retention`: deletes old points.
 //! - [`read`]: finds points, and replays shards up to them.
 
 mod archiver;
@@ -17,19 +21,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{ClusterId, Format, ShardId};
+use base::ShardId;
 use keyspace::LogPosition;
 use node::{ArchiveStatus, LogError, StoredEntry};
 use thiserror::Error;
 
-use crate::capture::Files;
+use crate::durability::capture::Files;
 pub use archiver::run;
 pub(crate) use upload::serve;
 
 /// Why an archive cannot be written or read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ArchiveError {
-    /// The store or a node has failed, or refuses. Another attempt may succeed.
+    /// The store or a node has failed, or refused the request. A retry may succeed.
     #[error("{0}")]
     Unavailable(String),
     /// An object that is needed does not exist.
@@ -55,15 +59,13 @@ pub trait Objects {
     fn delete_all(&self, directory: String) -> impl Future<Output = Result<()>>;
 }
 
-/// What the archive needs of a node.
+/// The node services that the archive needs.
 pub trait ArchiveHost: Files {
-    /// The kind of its store.
+    /// The object store's type.
     type Objects: Objects;
 
-    /// `None` unless the node is configured with one.
+    /// The archive, if the node is configured with one.
     fn archive(&self) -> Option<&Archive<Self::Objects>>;
-    /// The node's cluster and the format in use, once it has joined.
-    fn cluster(&self) -> Option<(ClusterId, Format)>;
     /// Runs [`node::read_committed`].
     fn read_log(
         &self,
@@ -72,9 +74,9 @@ pub trait ArchiveHost: Files {
         last: LogPosition,
         bytes: usize,
     ) -> impl Future<Output = Result<Vec<StoredEntry>, LogError>>;
-    /// Gives [`node::Order::KeepLog`].
+    /// Keeps the shard's log after this index from being compacted ([`node::Order::KeepLog`]).
     fn keep_log(&self, shard: ShardId, after: u64);
-    /// Has the node's status show this.
+    /// Publishes the archive's state in the node's status.
     fn show_archive(&self, status: ArchiveStatus);
 }
 
@@ -87,23 +89,23 @@ pub struct Schedule {
     pub period: Duration,
     /// The number of complete periods whose points are kept.
     pub periods_kept: usize,
-    /// A shard gets a new base at this age, or once its log outweighs both the old base and `base_log_bytes`.
+    /// A shard gets a new base at this age, or once the log after its base is larger than both that base and `base_log_bytes`.
     pub base_age: Duration,
-    /// See `base_age`.
+    /// The least log size that triggers a new base before `base_age`.
     pub base_log_bytes: u64,
-    /// An object takes no further entry or chunk at this size.
+    /// An object is closed once it reaches this size.
     pub object_bytes: usize,
 }
 
 impl Schedule {
     const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
 
-    /// The unit of the waits that a long interval must not extend.
+    /// The interval, capped at its default. Retry and polling delays are multiples of it.
     fn pace(&self) -> Duration {
         self.interval.min(Schedule::DEFAULT_INTERVAL)
     }
 
-    /// That of a real node.
+    /// The production schedule, which retains points for `hours`.
     pub fn keeping(hours: u32, interval: Duration) -> Schedule {
         const HOUR: Duration = Duration::from_secs(3600);
         Schedule {
@@ -117,27 +119,29 @@ impl Schedule {
     }
 }
 
-/// A node's end of the archive.
+/// A node's connection to the archive, with its upload state.
 pub struct Archive<O> {
     /// The store.
     pub objects: O,
-    /// Names it in the status.
+    /// Identifies the store in the status and in errors.
     url: String,
     schedule: Schedule,
-    /// The last [`format::Owner::id`] that this node has found in its store.
+    /// The archive's random id ([`format::Owner::id`]), as this node last found it in its store. It is cached so that not every call from
+    /// the archiver has to fetch it.
     seen_id: AtomicU64,
-    /// A node of this cluster has seen that no copy of the cluster writes here. Nodes pass it on, and none stores it.
+    /// A node of this cluster has verified that no clone of the cluster, such as one started from copied disks, writes to this archive.
+    /// Nodes pass the flag on to each other, and never persist it.
     is_sole_writer: AtomicBool,
-    /// The archiver's last report, and when it came.
-    heard: Mutex<Option<(Duration, upload::Report)>>,
-    /// Each running upload of a log or snapshot holds a clone.
+    /// The archiver's last report, and its arrival time.
+    last_report: Mutex<Option<(Duration, upload::Report)>>,
+    /// Counts the running uploads of logs and snapshots: each holds a clone of this `Arc`.
     uploads: Arc<()>,
-    /// What the last upload of each shard's log has stored, if one of its objects failed.
-    stranded: Mutex<BTreeMap<ShardId, upload::Stranded>>,
+    /// For each shard whose last log upload failed partway, the objects that were stored.
+    partial_uploads: Mutex<BTreeMap<ShardId, upload::PartialUpload>>,
 }
 
 impl<O> Archive<O> {
-    /// Makes no request.
+    /// Creates the state, without contacting the store.
     pub fn new(objects: O, url: String, schedule: Schedule) -> Archive<O> {
         Archive {
             objects,
@@ -145,9 +149,9 @@ impl<O> Archive<O> {
             schedule,
             seen_id: AtomicU64::new(0),
             is_sole_writer: AtomicBool::new(false),
-            heard: Mutex::default(),
+            last_report: Mutex::default(),
             uploads: Arc::default(),
-            stranded: Mutex::default(),
+            partial_uploads: Mutex::default(),
         }
     }
 

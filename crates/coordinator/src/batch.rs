@@ -1,8 +1,8 @@
 //! The commands of one connection that are in flight, and their replies.
 //!
-//! With one shard they are one request, and so is a command that must be alone. With several, a [`Pipeline`] runs them, or in
-//! format 1 a [`Scatter`]. If the only shard has begun to give slots away, or the replies have grown too large, the unanswered
-//! commands go to a pipeline. Replies come back in the order of the commands.
+//! With one shard, a batch is a single request (a `Part`). So is a command that must run alone. With several shards, a [`Pipeline`] runs
+//! the commands. If the only shard *halts* a command (returns it unrun), as when it has begun to move slots away, or if the replies have
+//! grown too large, the unanswered commands go to a pipeline too. Replies come back in the order of the commands.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -10,24 +10,36 @@ use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::{Db, Feature, ShardId, SlotMap};
-use commands::blocking::{Wait, found_nothing};
-use commands::cross::{Halt, belief, runs_script};
-use commands::returned::may_hold_data;
-use commands::split::{self, Route};
-use commands::transaction::WATCH;
-use commands::watch::Question;
-use commands::{Command, Reply, transient};
+use base::{Db, ShardId, SlotMap};
+use engine::blocking::{Wait, found_nothing};
+use engine::cross::{Halt, belief, runs_script};
+use engine::returned::may_hold_data;
+use engine::split::{self, Route};
+use engine::transaction::WATCH;
+use engine::watch::Question;
+use engine::{Command, Reply, transient};
 use shard::{Commands, Refusal, Response};
 
-use crate::cross::{Client, Context, Pipeline, Shared, YIELD, blocking};
-use crate::format1::Scatter;
-use crate::host::{META, join_all};
-use crate::idle_time::IdleTime;
+use crate::cross::{
+    Client, Context, Pipeline, Shared, TransactionHost, YIELD, blocking, libraries,
+};
+use crate::futures::join_all;
+use crate::host::{Host, META};
 use crate::pubsub::Messages;
 use crate::read_index::{ReadHost, ReadIndexes};
+use crate::reads::idle_time::IdleTime;
 use crate::reads::local::{LocalReads, Reads};
-use crate::{Freshness, Host, Replicas, libraries, refusals, scripts};
+use crate::refusals;
+use crate::replicas::{Freshness, Replicas};
+use crate::scripts;
+
+/// The limit of one command or transaction, which must fit into one log entry: the largest value and its key.
+pub const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
+
+#[inline]
+pub(crate) fn size_bytes(args: &[&[u8]]) -> usize {
+    args.iter().map(|arg| arg.len()).sum()
+}
 
 /// Memory for batches that the connections of one thread share, so that an idle connection holds none.
 #[derive(Default)]
@@ -41,7 +53,7 @@ pub struct Pool {
 }
 
 impl Pool {
-    /// The limit of each kind.
+    /// The most idle objects of each kind.
     const KEPT: usize = 64;
 
     #[inline(always)]
@@ -75,7 +87,7 @@ pub(crate) enum Kind {
     Blocking(Option<Duration>),
     /// One change of function libraries, for shard 0.
     Libraries,
-    /// One question about running scripts, for all shards.
+    /// One `SCRIPT KILL` or similar command about running scripts, for all shards.
     Question(Question),
 }
 
@@ -83,58 +95,47 @@ pub(crate) enum Kind {
 #[derive(Default)]
 pub struct Batch {
     pub(crate) kind: Kind,
-    /// Only one of these three holds commands.
+    /// The single request. Only one of `part` and `pipeline` holds commands.
     part: Option<Part>,
     pipeline: Pipeline,
-    scatter: Option<Box<Scatter>>,
     local_reads: LocalReads,
-    /// See [`ReadIndexes::enter`].
+    /// Counts this batch among the thread's batches of reads in flight; see [`ReadIndexes::enter`].
     reader: Option<Rc<()>>,
     pub(crate) idle_time: Option<Box<IdleTime>>,
     pub(crate) shared: Shared,
     /// The map by which the commands were routed.
     slots: Rc<SlotMap>,
-    /// There is one shard, and a read may use keys that it does not name.
+    /// There is one shard, and a read may use keys that it does not name. The request then begins with a check that the shard still owns
+    /// all slots.
     pub(crate) needs_all_slots: bool,
-    /// It is one read that takes too long for the connection's thread.
+    /// The batch is a single read that is too slow for the connection's thread.
     pub(crate) is_long_read: bool,
     len: usize,
     size_bytes: usize,
     /// Why the only shard has not answered all commands of `part`.
     halt: Option<Halt>,
-    /// Replies that are known already, each with the number of commands before it.
+    /// Replies that the front end has produced itself, each with the number of batched commands before it.
     known: Vec<(usize, Reply<'static>)>,
-    /// In the order of their commands.
+    /// The Pub/Sub messages that the commands publish, in command order.
     messages: VecDeque<Messages>,
 }
 
 /// The request to one shard.
-pub(crate) struct Part {
-    pub(crate) shard: ShardId,
-    pub(crate) commands: Commands,
-    /// The shard answered, but a command did not take effect, or not on all shards.
-    pub(crate) is_incomplete: bool,
-    pub(crate) outcome: Result<Vec<Reply<'static>>, Refusal>,
+struct Part {
+    shard: ShardId,
+    commands: Commands,
+    /// The shard has answered, but a change of function libraries has not reached all other shards yet.
+    is_incomplete: bool,
+    outcome: Result<Vec<Reply<'static>>, Refusal>,
 }
 
 impl Batch {
-    #[inline]
-    fn parts(&self) -> &[Part] {
-        match &self.scatter {
-            Some(scatter) => &scatter.parts,
-            None => self.part.as_slice(),
-        }
+    /// The request of a batch that [blocks](Batch::blocks).
+    fn blocking_part(&self) -> &Part {
+        self.part.as_ref().expect("a command that waits is alone")
     }
 
-    #[inline]
-    fn parts_mut(&mut self) -> &mut [Part] {
-        match &mut self.scatter {
-            Some(scatter) => &mut scatter.parts,
-            None => self.part.as_mut_slice(),
-        }
-    }
-
-    /// The timeout, if this is a blocking command: use [`Batch::wait`] then.
+    /// Returns `Some` if this is a blocking command, which must be run with [`Batch::wait`]. The inner value is its timeout, if it has one.
     pub fn blocks(&self) -> Option<Option<Duration>> {
         match self.kind {
             Kind::Blocking(timeout) => Some(timeout),
@@ -142,20 +143,21 @@ impl Batch {
         }
     }
 
-    /// The call of a batch that [blocks](Batch::blocks), before it waits.
+    /// The command of a [blocking](Batch::blocks) batch. Call this before [`Batch::wait`].
     pub fn blocking_call(&self) -> (&'static Command, Db, Vec<&[u8]>) {
-        self.parts()[0].commands.call()
+        self.blocking_part().commands.call()
     }
 
-    /// Gives that reply to a batch that [blocks](Batch::blocks), in place of [`Batch::wait`].
+    /// Answers a [blocking](Batch::blocks) batch with this reply, instead of calling [`Batch::wait`].
     pub fn refuse_wait(&mut self, reply: Reply<'static>) {
-        self.parts_mut()[0].outcome = Ok(vec![reply]);
-        self.parts_mut()[0].commands.clear();
+        let part = self.part.as_mut().expect("a command that waits is alone");
+        part.outcome = Ok(vec![reply]);
+        part.commands.clear();
     }
 
     /// Whether a batch that [blocks](Batch::blocks) has got data, or may have taken some.
     pub fn is_served(&self) -> bool {
-        match &self.parts()[0].outcome {
+        match &self.blocking_part().outcome {
             Ok(replies) => replies
                 .iter()
                 .any(|it| !it.is_error() && !found_nothing(it)),
@@ -163,7 +165,7 @@ impl Batch {
         }
     }
 
-    /// If it is one command that spans shards, marks its events as that client's and returns true.
+    /// If the batch is one cross-shard command, tags its keyspace events with this client id and returns true.
     pub fn mark_transaction(&mut self, id: u64) -> bool {
         let client = self.shared.client.as_mut();
         let client = client.filter(|_| self.pipeline.is_one_transaction());
@@ -172,21 +174,17 @@ impl Batch {
             .is_some()
     }
 
-    /// Whether a command may write, so that its reply cannot be asked for again.
+    /// Whether a command may write, and so cannot be run again for its reply.
     #[inline]
     pub fn may_write(&self) -> bool {
         match &self.part {
             Some(part) if part.commands.has_writes() => true,
-            _ => {
-                self.pipeline.has_writes
-                    || self.kind != Kind::Plain
-                    || self.written().next().is_some()
-            }
+            _ => self.pipeline.has_writes || self.kind != Kind::Plain,
         }
     }
 
-    /// Gives that reply to all commands of a batch that [`Replies::for_each`](crate::Replies::for_each) has returned, in place of
-    /// submitting it.
+    /// Answers the remaining commands with this reply, instead of submitting the batch again. For a batch that has paused to send its
+    /// replies, as [`Replies::for_each`](crate::Replies::for_each) returns it.
     pub fn refuse(&mut self, reply: Reply<'static>) {
         self.pipeline.refuse_rest(reply);
     }
@@ -194,32 +192,29 @@ impl Batch {
     /// Whether the reply to one of its commands may be far larger than the command.
     pub fn may_return_data(&self) -> bool {
         let mut found = self.pipeline.may_return_data();
-        for part in self.parts() {
+        if let Some(part) = &self.part {
             part.commands
                 .for_each(|command, _, args| found |= may_hold_data(command, args));
         }
         found
     }
 
-    /// Answers its commands with a refusal, in place of submitting it.
+    /// Answers all commands with a refusal, instead of submitting the batch.
     pub fn refuse_all(&mut self, refusal: Refusal) {
-        match self.parts_mut() {
-            [] => self.pipeline.refuse_all(refusal),
-            parts => parts
-                .iter_mut()
-                .for_each(|part| part.outcome = Err(refusal)),
+        match &mut self.part {
+            Some(part) => part.outcome = Err(refusal),
+            None => self.pipeline.refuse_all(refusal),
         }
     }
 
-    /// About the size of the replies that it holds, and never less.
+    /// An upper estimate of the size of the replies that the batch holds.
     #[inline]
     pub fn reply_bytes(&self) -> usize {
         let sum = |replies: &[Reply<'_>]| replies.iter().map(Reply::size_bytes).sum::<usize>();
-        let of_part = |part: &Part| part.outcome.as_deref().map_or(0, sum);
-        debug_assert!(self.part.is_none() || self.scatter.is_none() && self.pipeline.is_empty());
+        debug_assert!(self.part.is_none() || self.pipeline.is_empty());
         match &self.part {
-            Some(part) => of_part(part),
-            None => self.parts().iter().map(of_part).sum::<usize>() + sum(&self.pipeline.replies),
+            Some(part) => part.outcome.as_deref().map_or(0, sum),
+            None => sum(&self.pipeline.replies),
         }
     }
 
@@ -234,28 +229,20 @@ impl Batch {
                 .sum::<usize>()
     }
 
-    /// See [`Scatter::holds_back`].
-    #[inline]
-    pub(crate) fn holds_back(&self, shard: Option<ShardId>) -> bool {
-        self.scatter.as_ref().is_some_and(|it| it.holds_back(shard))
-    }
-
-    /// Why a shard refused its part, if one did. A full disk comes last, because its fence is the weakest.
+    /// The refusal of a shard, if there was one.
     #[inline(always)]
     pub(crate) fn refusal(&self) -> Option<Refusal> {
-        let is_answered = |part: &Part| part.outcome.is_ok() && !part.is_incomplete;
-        if self.parts().iter().all(is_answered) {
+        let Some(part) = &self.part else {
             return self.pipeline.refusal();
-        }
-        let refusals = self.parts().iter().filter_map(|part| match part.outcome {
+        };
+        match part.outcome {
             Ok(_) => part.is_incomplete.then_some(Refusal::Uncertain),
             Err(refusal) => Some(refusal),
-        });
-        let refusals = refusals.chain(self.pipeline.refusal());
-        refusals.min_by_key(|refusal| *refusal == Refusal::DiskFull)
+        }
     }
 
-    /// Whether a call [stops the pipeline](transient::stops_pipeline). If so, the commands that wait in a pause are refused.
+    /// Whether a call has exceeded a limit, so that the writes after it [must not run](transient::stops_pipeline). If so, the remaining
+    /// commands of a paused batch are refused.
     #[inline(always)]
     pub(crate) fn stop_at_limit(&mut self) -> bool {
         let replies = self.part.as_ref().and_then(|it| it.outcome.as_ref().ok());
@@ -267,21 +254,18 @@ impl Batch {
             let replies = part.outcome.as_deref().unwrap_or_default();
             replies.iter().any(transient::may_stop) && part.has_stop(replies, self.needs_all_slots)
         };
-        self.parts().iter().any(has_stop) || self.pipeline.stop_at_limit()
+        self.part.as_ref().is_some_and(has_stop) || self.pipeline.stop_at_limit()
     }
 
-    /// The replies of the shards so far, unless it is a [`Scatter`] of several commands.
+    /// The replies of the shards so far.
     pub(crate) fn replies_mut(&mut self) -> &mut [Reply<'static>] {
-        match self.parts().is_empty() {
-            true => &mut self.pipeline.replies,
-            false => self.parts_mut()[0]
-                .outcome
-                .as_deref_mut()
-                .unwrap_or_default(),
+        match &mut self.part {
+            Some(part) => part.outcome.as_deref_mut().unwrap_or_default(),
+            None => &mut self.pipeline.replies,
         }
     }
 
-    /// Whether its unanswered commands run later.
+    /// Whether the batch has stopped early to send its replies, and runs its remaining commands later.
     pub(crate) fn is_paused(&self) -> bool {
         self.pipeline.is_paused
     }
@@ -291,13 +275,13 @@ impl Batch {
         self.len
     }
 
-    /// Whether it holds a blocking command, alone or among others.
+    /// Whether the batch holds a blocking command, alone or among others.
     #[inline]
     pub(crate) fn has_blocking(&self) -> bool {
         self.pipeline.has_blocking || matches!(self.kind, Kind::Blocking(_))
     }
 
-    /// Drops the commands from one that must block on, and returns their number.
+    /// Drops the first command that must block and all later ones, and returns their number. The front end parses them again.
     pub(crate) fn give_back(&mut self) -> usize {
         let mut returned = self.pipeline.returned();
         self.len -= returned;
@@ -307,7 +291,7 @@ impl Batch {
         returned
     }
 
-    /// Moves its commands to the pipeline, which lets blocking commands stand among others.
+    /// Moves the commands to the pipeline, which supports blocking commands among others.
     #[cold]
     pub(crate) fn mix_with_blocking(&mut self) {
         (self.kind, self.needs_all_slots) = (Kind::Plain, false);
@@ -318,7 +302,8 @@ impl Batch {
         }
     }
 
-    /// If its only request has writes, makes writes of its read-only scripts. As reads, they would hold up the entry without a bound.
+    /// If the single request has writes, turns its read-only scripts into logged writes. As reads they would run while that log entry is
+    /// applied, and could delay it indefinitely.
     #[cold]
     pub(crate) fn log_read_scripts(&mut self) {
         let Some(part) = self.part.as_mut().filter(|it| it.commands.has_writes()) else {
@@ -326,7 +311,7 @@ impl Batch {
         };
         std::mem::take(&mut part.commands).for_each(|command, db, args| {
             if runs_script(&command.spec) && !command.handler.is_write() {
-                let (logged, args) = commands::logged_script(command, args);
+                let (logged, args) = engine::logged_script(command, args);
                 part.commands.push(logged, db, &args);
             } else {
                 part.commands.push(command, db, args);
@@ -334,7 +319,7 @@ impl Batch {
         });
     }
 
-    /// Whether it holds no command.
+    /// Whether the batch holds no command.
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
@@ -344,11 +329,11 @@ impl Batch {
         self.size_bytes
     }
 
-    /// Attaches the state of the connection to each part.
+    /// Attaches the state of the connection to the request.
     pub(crate) fn seal(&mut self, client: Client, seed: impl FnOnce() -> u64) {
-        self.parts_mut()
-            .iter_mut()
-            .for_each(|part| client.attach(&mut part.commands, false));
+        if let Some(part) = &mut self.part {
+            client.attach(&mut part.commands, false);
+        }
         (self.shared.client, self.shared.seed) = (Some(client), seed());
     }
 
@@ -360,12 +345,9 @@ impl Batch {
         self.len += 1;
     }
 
-    /// The shards that it writes to.
-    pub(crate) fn written(&self) -> impl Iterator<Item = ShardId> {
-        let writing = self
-            .parts()
-            .iter()
-            .filter(|part| part.commands.has_writes());
+    /// The shard that the single request writes to, if it has writes.
+    pub(crate) fn written(&self) -> Option<ShardId> {
+        let writing = self.part.as_ref().filter(|part| part.commands.has_writes());
         writing.map(|part| part.shard)
     }
 
@@ -387,31 +369,22 @@ impl Batch {
         self.len += 1;
     }
 
-    /// Adds a command to the [`Scatter`].
-    pub(crate) fn scatter(&mut self, push: impl FnOnce(&mut Scatter)) {
-        let scatter = self.scatter.get_or_insert_default();
-        let before = scatter.size_bytes;
-        push(scatter);
-        self.size_bytes += scatter.size_bytes - before;
-        self.len += 1;
-    }
-
-    /// Adds a reply that stands after those of the commands so far.
+    /// Adds a reply that the front end has produced itself. It is sent after the replies to the commands batched so far.
     pub(crate) fn push_known(&mut self, reply: Reply<'static>) {
         debug_assert!(self.len > 0, "it could be sent at once");
         self.size_bytes += reply.size_bytes();
         self.known.push((self.len, reply));
     }
 
-    /// The last command publishes these.
+    /// Records the Pub/Sub messages of the last command.
     pub(crate) fn push_messages(&mut self, mut messages: Messages) {
         messages.command = self.len - 1;
         self.size_bytes += Messages::BYTES;
         self.messages.push_back(messages);
     }
 
-    /// If the batch only reads, serves what this node's replicas may. While it returns true, call it again after
-    /// [`Batch::await_read_indexes`]. [`Batch::submit`] does the rest.
+    /// If the batch only reads, serves as much as possible from this node's replicas. While this returns true, call it again after
+    /// [`Batch::await_read_indexes`]. [`Batch::submit`] sends the remaining commands.
     pub fn read_locally(&mut self, replicas: &impl Replicas, indexes: &ReadIndexes) -> bool {
         let is_elsewhere = |shard| replicas.read(shard, Freshness::Stale).is_none();
         let is_tiered = |shard| {
@@ -422,13 +395,13 @@ impl Batch {
         let warms = self.shared.client.as_ref().is_some_and(|it| it.stale)
             && self.pipeline.shards().nth(1).is_some_and(is_tiered);
         let (bytes, replies) = match &mut self.part {
-            // That saves decoding them.
+            // Returning early saves decoding the commands.
             None if self.pipeline.has_writes
                 || self.local_reads.is_new() && self.pipeline.shards().any(is_elsewhere) =>
             {
                 return false;
             }
-            None if self.scatter.is_none() => self.pipeline.as_reads(),
+            None => self.pipeline.as_reads(),
             Some(Part {
                 commands,
                 outcome: Ok(replies),
@@ -439,11 +412,7 @@ impl Batch {
         let (Some(bytes), Some(client)) = (bytes, &self.shared.client) else {
             return false;
         };
-        if client.stale && !warms
-            || self.kind != Kind::Plain
-            || self.is_long_read && !warms
-            || replicas.format().lacks(Feature::CrossShard)
-        {
+        if client.stale && !warms || self.kind != Kind::Plain || self.is_long_read && !warms {
             return false;
         }
         self.reader.get_or_insert_with(|| indexes.enter());
@@ -458,7 +427,8 @@ impl Batch {
             false => self.local_reads.advance(reads, replicas, indexes),
         };
         if !goes_on {
-            // Otherwise the whole request is sent, and the leader reads from its disk what is already answered.
+            // A read needs a value from disk. Pretend that the shard has halted, so that a pipeline sends only the unanswered commands.
+            // Otherwise the whole request would be sent, and the leader would load the values of the answered ones from its disk too.
             if self.local_reads.is_cold
                 && self.part.is_some()
                 && !self.needs_all_slots
@@ -471,7 +441,7 @@ impl Batch {
         goes_on
     }
 
-    /// Waits until this node's replicas have all that clients had seen when it was called, or are unlikely to get it soon.
+    /// Waits until this node's replicas have applied all writes completed before this call, or are unlikely to do so soon.
     pub async fn await_read_indexes(
         &mut self,
         host: &(impl Host + ReadHost),
@@ -480,8 +450,8 @@ impl Batch {
         self.local_reads.confirm(host, indexes).await;
     }
 
-    /// Sends each shard its part and waits for all. The commands may take effect even if the future is dropped.
-    pub async fn submit(&mut self, host: &impl Host) {
+    /// Sends the commands and waits for their replies. The commands may take effect even if the future is dropped.
+    pub async fn submit(&mut self, host: &impl TransactionHost) {
         if self.halt.is_none() {
             self.submit_parts(host).await;
         }
@@ -496,7 +466,7 @@ impl Batch {
         }
     }
 
-    async fn count_receivers(&mut self, host: &impl Host) {
+    async fn count_receivers(&mut self, host: &impl TransactionHost) {
         let replies = match &self.part {
             Some(part) => part.outcome.as_deref().unwrap_or_default(),
             None => &self.pipeline.replies,
@@ -508,11 +478,8 @@ impl Batch {
         join_all(answered).await;
     }
 
-    async fn submit_parts(&mut self, host: &impl Host) {
+    async fn submit_parts(&mut self, host: &impl TransactionHost) {
         // Boxed, so that they do not enlarge every connection's future.
-        if let Some(scatter) = &mut self.scatter {
-            return Box::pin(scatter.submit(host)).await;
-        }
         match (self.kind, &mut self.part) {
             (_, None) if self.pipeline.replies.len() == self.len => {}
             (_, Some(part)) if part.outcome.as_ref().is_ok_and(|it| it.len() == self.len) => {}
@@ -543,7 +510,7 @@ impl Batch {
         }
     }
 
-    /// Takes out the request of the usual batch: writes for one shard. A driver may submit it directly, which costs less than
+    /// Takes the request out of the most common batch: writes for one shard. A driver may submit it directly, which costs less than
     /// [`Batch::submit`], and must then call [`Batch::note_response`].
     #[inline]
     pub fn take_writes(&mut self) -> Option<(ShardId, Commands)> {
@@ -556,13 +523,14 @@ impl Batch {
             .then(|| (part.shard, std::mem::take(&mut part.commands)))
     }
 
-    /// Takes the response to its only request. If it returns false, [`Batch::submit`] must do the rest.
+    /// Records the response to the single request. If this returns false, [`Batch::submit`] must finish the batch.
     #[inline(always)]
     pub fn note_response(&mut self, response: Response) -> bool {
         let part = self.part.as_mut().expect("the request came from it");
         (part.commands, part.outcome) = (response.commands, response.outcome);
         let Ok(replies) = &mut part.outcome else {
-            // A pipeline runs what needs no space, which would not share the refusal if it came alone.
+            // A full disk refuses the whole request, though some of its commands may need no disk space. A pipeline then retries those by
+            // themselves.
             let is_full = matches!(part.outcome, Err(Refusal::DiskFull)) && self.len > 1;
             let is_mixed = || !self.messages.is_empty() || self.needs_all_slots || part.has_watch();
             self.halt = (is_full && is_mixed()).then_some(Halt::Again);
@@ -572,10 +540,7 @@ impl Batch {
         if self.needs_all_slots && !replies.is_empty() {
             replies.remove(0);
         }
-        let format = self.shared.client.as_ref().and_then(|client| client.format);
-        let lacks_reads = replies.len() < self.len
-            && !part.commands.has_writes()
-            && format.is_some_and(|it| it.has(Feature::CrossShard));
+        let lacks_reads = replies.len() < self.len && !part.commands.has_writes();
         if halt.is_none() && !lacks_reads {
             return true;
         }
@@ -584,12 +549,9 @@ impl Batch {
     }
 
     /// Runs the commands that the only shard has not answered. None of their writes has taken effect.
-    async fn reroute(&mut self, host: &impl Host, halt: &Halt) {
+    async fn reroute(&mut self, host: &impl TransactionHost, halt: &Halt) {
         let Some(part) = self.part.take() else { return };
-        self.pipeline.slow_at = (*halt == Halt::Slow).then_some(META);
-        if let Halt::Divide(count) = *halt {
-            self.pipeline.divided = Some((META, count));
-        }
+        self.pipeline.note_halt(META, halt);
         let mut context = self.shared.context(host, &self.slots);
         context.learn(halt);
         let mut position = 0;
@@ -609,9 +571,13 @@ impl Batch {
         self.shared.written.push(META);
     }
 
-    /// As [`Batch::submit`], for one command that waits for a key until `over` resolves; that is its reply then,
-    /// unless something was taken for it.
-    pub async fn wait(&mut self, host: &impl Host, over: impl Future<Output = Reply<'static>>) {
+    /// Like [`Batch::submit`], for one blocking command. The command waits for a key until `over` resolves, and then replies with the
+    /// output of `over`, unless it has already popped an element.
+    pub async fn wait(
+        &mut self,
+        host: &impl TransactionHost,
+        over: impl Future<Output = Reply<'static>>,
+    ) {
         let Some(part) = &mut self.part else {
             unreachable!("a command that waits is alone");
         };
@@ -636,8 +602,8 @@ impl Batch {
         };
     }
 
-    /// Shows the reply of each command, in their order, and empties the batch unless its pipeline has paused. Where the replies had
-    /// become too large, the last one shown is `None`.
+    /// Passes each command's reply to `show`, in order, and empties the batch unless its pipeline has paused. If the replies became too
+    /// large, the last call gets `None`.
     pub(crate) fn take_replies(
         &mut self,
         pool: &Pool,
@@ -645,7 +611,7 @@ impl Batch {
     ) {
         let len = std::mem::take(&mut self.len);
         (self.size_bytes, self.reader) = (0, None);
-        // Local reads may have served the rest.
+        // A paused pipeline need not resume if local reads have since answered its remaining commands.
         self.pipeline.is_paused &= self.pipeline.replies.len() < len;
         if self.pipeline.is_paused {
             let done = self.pipeline.replies.len();
@@ -653,7 +619,7 @@ impl Batch {
         } else {
             self.shared.client = None;
         }
-        // All commands behind a pause were given back.
+        // No command is left, because those after a pause were all handed back to the front end. Only the known replies remain.
         if len == 0 {
             (self.known.drain(..)).for_each(|(_, mut known)| show(Some(&mut known)));
         }
@@ -671,7 +637,7 @@ impl Batch {
                 (_, reply) => show(reply),
             }
             shown += 1;
-            // What comes after the last command is shown with it.
+            // Known replies after the last command follow its reply immediately.
             while shown == len
                 && let Some((_, mut known)) = known.next()
             {
@@ -694,8 +660,6 @@ impl Batch {
     ) {
         if !self.pipeline.is_empty() {
             self.pipeline.take_replies(show);
-        } else if let Some(scatter) = self.scatter.take() {
-            scatter.take_replies(&self.slots, show);
         } else if let Some(mut part) = self.part.take() {
             part.commands.clear();
             Pool::give(&pool.commands, part.commands);
@@ -720,7 +684,7 @@ impl Batch {
 }
 
 impl Part {
-    pub(crate) fn new(shard: ShardId, commands: Commands) -> Part {
+    fn new(shard: ShardId, commands: Commands) -> Part {
         Part {
             shard,
             commands,
@@ -736,21 +700,25 @@ impl Part {
         found
     }
 
-    /// `has_belief`: its first command checks the slot map, and has no reply among these.
+    /// Whether one of `replies` stops the pipeline. If `has_slot_check` is set, the first command checks the slot map, and has no reply in
+    /// `replies`.
     #[cold]
-    fn has_stop(&self, replies: &[Reply<'_>], has_belief: bool) -> bool {
+    fn has_stop(&self, replies: &[Reply<'_>], has_slot_check: bool) -> bool {
         let mut commands = Vec::new();
         (self.commands).for_each(|command, _, _| commands.push(command));
-        let mut all = commands.into_iter().skip(has_belief.into()).zip(replies);
+        let mut all = commands
+            .into_iter()
+            .skip(has_slot_check.into())
+            .zip(replies);
         all.any(|(command, reply)| transient::stops_pipeline(command, reply))
     }
 
-    /// Puts ids in the place of each `$` of an XREAD that waits: it wants what comes after now, whoever leads later.
+    /// Replaces each `$` of a blocking XREAD with the stream's last id, so that the command keeps its starting point across leader changes.
     ///
-    /// Returns the shard's halt, or its reply if that has no ids.
+    /// Returns `None` if the command is ready to be sent. Otherwise returns the shard's halt, or its error reply if it gave no ids.
     async fn resolve_ends(
         &mut self,
-        context: &Context<'_, impl Host>,
+        context: &Context<'_, impl TransactionHost>,
         shard: ShardId,
     ) -> Result<Option<Result<Reply<'static>, Halt>>, Refusal> {
         let (command, db, args) = self.commands.call();
@@ -776,8 +744,8 @@ impl Part {
         Ok(None)
     }
 
-    /// Blocks at a shard. `None` if it has halted there, and must be routed again to wait on.
-    async fn wait<H: Host>(
+    /// Blocks at a shard. Returns `None` if the command halted there, and must be routed again to keep waiting.
+    async fn wait<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         shard: ShardId,
@@ -796,7 +764,8 @@ impl Part {
             .host
             .wait(shard, self.commands.copy_of_call(), timeout);
         let reply = match waited.await.outcome {
-            // The caller must not wait again, wherever the keys are now.
+            // The shard was removed, but the timeout has already fired (`last`). Answer with that, instead of waiting again at the keys'
+            // new shard.
             Err(refusal)
                 if last.is_some() && refusals::is_certain(refusal) && context.has_lost_shards() =>
             {
@@ -812,12 +781,5 @@ impl Part {
         Ok(Box::pin(blocking::attempt(context, command, db, &args))
             .await?
             .or(last))
-    }
-
-    pub(crate) async fn send(&mut self, host: &impl Host) {
-        let commands = std::mem::take(&mut self.commands);
-        let response = host.submit(self.shard, commands).await;
-        self.commands = response.commands;
-        self.outcome = response.outcome;
     }
 }

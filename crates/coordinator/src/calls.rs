@@ -1,7 +1,10 @@
-//! A node's end of the calls in [`crate::message`]: it sends them, pairs answers with callers, and dispatches those of others.
+//! Remote calls between nodes ([`crate::message`]): sends requests, matches answers to callers, and dispatches incoming calls.
 //!
-//! A call is sent once. From one node to another, calls arrive in the order in which they began. A question or an answer is
-//! the call's id, u64, and the message.
+//! A call is sent at most once. From one node to another, calls arrive in the order in which they began. A request (*question*) or an
+//! answer consists of the call's id, a u64, and the message.
+
+pub(crate) mod listeners;
+pub(crate) mod subscriptions;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -12,35 +15,29 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{NodeId, ShardId, Timestamp, lock};
-use commands::Reply;
+use engine::Reply;
 use node::wire::{Item, Kind};
 use node::{Calls, SlowNodes, Slowness};
 
-use crate::archive::{self, ArchiveHost};
-use crate::capture;
-use crate::cross::batcher::Batcher;
-use crate::host::until;
+use self::listeners::Listeners;
+use crate::futures::until;
 use crate::message::{Capture, Message, Pace, REFUSED};
-use crate::pubsub::Listeners;
-use crate::reads::remote;
-use crate::{erase, replication, save};
 
 const BROADCAST_TIMEOUT: Duration = Duration::from_secs(2);
-const RESEND_AFTER: Duration = Duration::from_millis(100);
-/// Beyond this many [`Request`]s, questions for tasks are refused.
+/// With more pending [`Request`]s than this, calls that need a task are refused.
 const REQUESTS_MAX: usize = 1 << 16;
 
 /// The connections and the monotonic clock of a driver.
 pub trait Link: Send + Sync {
     /// Queues an item that consists of these parts; false if it certainly will not arrive.
     fn send(&self, to: NodeId, kind: Kind, parts: &[&[u8]]) -> bool;
-    /// The present time.
+    /// The current monotonic time.
     fn monotonic(&self) -> Duration;
     /// Resolves after that time.
     fn sleep(&self, time: Duration) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
-/// What a node receives when its [`Link`] sends to itself.
+/// Builds the payload item that a node receives when its [`Link`] sends `body` to that node itself.
 pub fn own_item(kind: Kind, body: &[u8]) -> Item<'_> {
     match kind {
         Kind::Question => Item::Question(body),
@@ -49,13 +46,13 @@ pub fn own_item(kind: Kind, body: &[u8]) -> Item<'_> {
     }
 }
 
-/// Why a call has no answer. It may have had its effect.
+/// Why a call has no answer. The call may still have taken effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// The call could not be sent, or the connection was lost.
     #[error("the node cannot be reached")]
     Unreachable,
-    /// Its deadline has passed.
+    /// The call's deadline has passed.
     #[error("the request timed out")]
     TimedOut,
 }
@@ -64,12 +61,12 @@ pub enum CallError {
 #[derive(Debug)]
 pub struct Silent {
     node: NodeId,
-    /// Those of the other nodes.
+    /// The answers of the other nodes.
     pub answers: Vec<Vec<u8>>,
 }
 
 impl Silent {
-    /// The reply to a command that only reports.
+    /// The error for a command that only reads.
     pub fn read_refusal(&self) -> Reply<'static> {
         Reply::error(format_args!(
             "TRYAGAIN node {} did not answer within {BROADCAST_TIMEOUT:?}, so the result would lack its clients",
@@ -89,7 +86,7 @@ impl Silent {
 type Outcome = Result<Vec<u8>, CallError>;
 type Caller = Arc<Mutex<(Option<Outcome>, Option<Waker>)>>;
 
-/// See the module. All threads of a node share one.
+/// A node's state for calls to and from its peers, shared by all threads.
 pub struct Endpoint {
     /// This node.
     pub node: NodeId,
@@ -98,12 +95,12 @@ pub struct Endpoint {
     slow: Mutex<SlowNodes>,
     calls: Mutex<Calls<Caller>>,
     pub(crate) listeners: Mutex<Listeners>,
-    /// Each [`Request`] holds a reference.
+    /// Counts the pending requests: each [`Request`] holds a clone of this `Arc`.
     requests: Arc<()>,
 }
 
 impl Endpoint {
-    /// For a process that started at that time.
+    /// Creates the endpoint of a process with this start time.
     pub fn new(node: NodeId, started: Timestamp, link: impl Link + 'static) -> Arc<Endpoint> {
         Arc::new(Endpoint {
             node,
@@ -116,20 +113,20 @@ impl Endpoint {
         })
     }
 
-    /// There is a connection to a node.
+    /// Records a new connection to a node.
     pub fn connected(&self, node: NodeId) {
         lock(&self.connected).insert(node);
-        self.greet_publisher(node);
+        self.announce_on_connect(node);
     }
 
-    /// The connection to a node is lost.
+    /// Records a lost connection, and fails the calls to that node.
     pub fn lost(&self, node: NodeId) {
         lock(&self.connected).remove(&node);
         self.note_listener(node, false);
         self.end(|calls| calls.lost(node), Err(CallError::Unreachable));
     }
 
-    /// Carries out [`node::Io::SlowNodes`].
+    /// Replaces the set of nodes that count as slow. The driver calls this for [`node::Io::SlowNodes`].
     pub fn set_slow_nodes(&self, slow: SlowNodes) {
         *lock(&self.slow) = slow;
     }
@@ -143,17 +140,17 @@ impl Endpoint {
         !lock(&self.slow).is_empty()
     }
 
-    /// See [`Slowness::is_sick`].
+    /// Whether a node is too slow to serve. See [`Slowness::is_sick`].
     pub fn is_sick(&self, node: NodeId) -> bool {
         self.slowness(node).is_some_and(|it| it.is_sick)
     }
 
-    /// The nodes that there is a connection to.
+    /// The connected nodes.
     pub fn peers(&self) -> BTreeSet<NodeId> {
         lock(&self.connected).clone()
     }
 
-    /// Whether that is this node or one of its [`Endpoint::peers`].
+    /// Whether `node` is this node or one of its [`Endpoint::peers`].
     pub fn reaches(&self, node: NodeId) -> bool {
         node == self.node || lock(&self.connected).contains(&node)
     }
@@ -174,7 +171,7 @@ impl Endpoint {
         self.begin(to, timeout, &|id| to != self.node && send(id)).1
     }
 
-    /// The same without a deadline, and the node may be this one. `None` if it was not sent.
+    /// Like [`Endpoint::call`], but without a deadline, and `to` may be this node. Returns `None` if the call was not sent.
     pub(crate) fn call_any(
         self: &Arc<Self>,
         to: NodeId,
@@ -195,7 +192,7 @@ impl Endpoint {
         async move { answers.await.unwrap_or_else(|silent| silent.answers) }
     }
 
-    /// The same for a caller that needs every answer. A peer whose connection is lost counts as down, and has none.
+    /// Like [`Endpoint::broadcast`], for a caller that needs every answer. A peer whose connection is lost counts as down, and is skipped.
     pub fn ask_all(
         self: &Arc<Self>,
         bytes: &[u8],
@@ -218,7 +215,7 @@ impl Endpoint {
         }
     }
 
-    /// `send` gets the call's id, which is also returned.
+    /// Registers a call and sends it with `send`, which gets the call's id. Returns the id and the future answer.
     pub(crate) fn begin(
         self: &Arc<Self>,
         to: NodeId,
@@ -251,7 +248,8 @@ impl Endpoint {
         }
     }
 
-    /// Takes an item of a peer's payload. `answer` gets the questions of [`Pace::Inline`]; other requests are returned.
+    /// Handles an item of a peer's payload. `answer` serves the calls that are answered at once on this thread ([`Pace::Inline`]); other
+    /// requests are returned.
     pub fn receive(
         &self,
         from: NodeId,
@@ -305,7 +303,7 @@ impl Endpoint {
     }
 }
 
-/// Ends a call whose caller has gone.
+/// Unregisters a call when its future is dropped.
 struct InFlight(Arc<Endpoint>, NodeId, u64);
 
 impl InFlight {
@@ -335,64 +333,26 @@ impl Drop for InFlight {
 
 /// A call of another node that takes time to answer.
 pub struct Request {
-    /// Whether it is for [`Request::answer`] or [`Request::serve`].
+    /// Selects [`Request::answer`] or [`serve_call`](crate::serve_call) as the handler.
     pub pace: Pace,
-    from: NodeId,
-    id: u64,
-    message: Vec<u8>,
+    pub(crate) from: NodeId,
+    pub(crate) id: u64,
+    pub(crate) message: Vec<u8>,
     _count: Arc<()>,
 }
 
 impl Request {
-    /// Answers a question of [`Pace::Blocking`].
+    /// Answers a request whose handler may block ([`Pace::Blocking`]).
     pub fn answer(self, endpoint: &Endpoint, answer: impl FnOnce(Message<'_>) -> Vec<u8>) {
         let answer = Message::decode(&self.message).map_or_else(Vec::new, answer);
         endpoint.answer(self.from, self.id, &answer);
     }
 
-    /// The shard that it reads, if it is a batch of reads. These may run on any thread and in any order.
+    /// The shard to read, if the request is a batch of reads. Such requests may run on any thread and in any order.
     pub fn read_shard(&self) -> Option<ShardId> {
         match Message::decode(&self.message).filter(|_| self.pace == Pace::Task)? {
             Message::Read(shard, _) => Some(shard),
             _ => None,
-        }
-    }
-
-    /// Answers any other call. The futures must be started in the order of arrival, and run to their end.
-    pub async fn serve(self, host: &impl ArchiveHost) {
-        let (from, id, calls) = (self.from, self.id, host.calls());
-        if self.pace == Pace::Capture
-            && let Some(request) = Capture::decode(&self.message)
-        {
-            return capture::serve(host, from, request).await;
-        }
-        let answer = match Message::decode(&self.message) {
-            Some(Message::Positions(sync, shards)) => {
-                replication::answer(host, sync, &shards).await
-            }
-            Some(Message::Save(targets)) => save::answer(host, &targets).await,
-            Some(Message::Erase(targets, earlier)) => erase::answer(host, targets, earlier).await,
-            Some(Message::Batch(seed, client, commands)) => {
-                Batcher::arbitrate(host, (seed, client), None, commands).await
-            }
-            Some(Message::BatchWithReceipt(seed, client, epoch, digest, commands)) => {
-                Batcher::arbitrate(host, (seed, client), Some((epoch, digest)), commands).await
-            }
-            Some(Message::Read(shard, argument)) => remote::serve(host, shard, argument).await,
-            Some(Message::Archive(of, call)) => archive::serve(host, (from, id), of, call).await,
-            Some(Message::CatchUp) => {
-                crate::pubsub::catch_up_subscribers(host).await;
-                Vec::new()
-            }
-            Some(Message::AwaitReceipts) => {
-                crate::pubsub::await_receipts(host).await;
-                Vec::new()
-            }
-            _ => REFUSED.to_vec(),
-        };
-        // The caller has no deadline, so a full send queue must not lose the answer.
-        while !calls.answer(from, id, &answer) && calls.peers().contains(&from) {
-            calls.link.sleep(RESEND_AFTER).await;
         }
     }
 }

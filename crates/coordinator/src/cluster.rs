@@ -7,15 +7,14 @@
 
 mod describe;
 mod fan_out;
-mod roles;
 mod router;
 mod scope;
 #[cfg(test)]
 mod tests;
 mod topology;
 
+pub use crate::announcement::{Role, Roles};
 pub use fan_out::FanOut;
-pub use roles::{Role, Roles};
 pub use router::{Router, Routing};
 pub use scope::Scans;
 pub use topology::{Member, Topology};

@@ -1,14 +1,18 @@
-//! Makes several shards behave as one (format 2). `commands::cross` has the part that runs on a shard. See ADR 31.
+//! Makes several shards behave as one store. `engine::cross` has the part that runs on a shard. See ADR 31.
 //!
-//! - `pipeline` runs a connection's commands in their order, and waits when one meets a lock.
-//! - `transaction` runs commands that span shards atomically, through a `plan`.
-//! - `batcher` runs those of many connections as one transaction, if no data flows between them.
-//! - `commit` decides a transaction of either kind, and `silence` keeps it away from shards that do not answer.
+//! - `pipeline` plans a connection's commands as steps, runs them in order, and handles contention for locks.
+//! - `scope` classifies each command by the shards that it needs.
+//! - `transaction` runs commands that span shards atomically, after `split` has divided them into single-shard parts.
+//! - `batcher` commits the commands of many connections as one transaction, if no data flows between shards.
+//! - `commit` decides a transaction of either kind, and `silence` detects shards that do not answer.
 //! - `each` runs commands on several shards without a transaction.
 //! - `unlocked` runs the reads that ignore locks.
 //! - `blocking` waits for keys of several shards, and `contenders` serves many such clients in one transaction.
-//! - `cut` reads all shards at one moment.
+//! - `cut` reads all shards at one moment (a consistent cut).
+//! - `libraries` changes the function libraries of all shards.
 //! - `recovery` finishes the transactions of coordinators that have died.
+//!
+//! A shard *halts* a command, without effect, if a key is locked or has moved. The [`Context`] then waits or updates its slot map.
 
 pub(crate) mod batcher;
 pub(crate) mod blocking;
@@ -16,10 +20,12 @@ mod commit;
 mod contenders;
 mod cut;
 mod each;
+pub(crate) mod libraries;
 mod pipeline;
-mod plan;
 mod recovery;
+mod scope;
 mod silence;
+mod split;
 mod transaction;
 pub(crate) mod unlocked;
 
@@ -28,9 +34,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use base::{Db, Feature, Format, Rng, ShardId, SlotMap, SlotRange, Timestamp};
-use commands::cross::protocol::{self, AWAIT};
-use commands::cross::{Halt, Outcome};
-use commands::{Command, Reply};
+use engine::cross::protocol::{self, AWAIT};
+use engine::cross::{Halt, Outcome};
+use engine::{Command, Reply};
 use keyspace::{Mode, TransactionId};
 use shard::{Caller, Commands, HangUp, Refusal};
 
@@ -41,24 +47,36 @@ pub(crate) use cut::{CutSeries, owns_all_slots, shards_of_store};
 pub(crate) use pipeline::{Pipeline, YIELD};
 pub use recovery::{Recovery, settle_stopped};
 
-use crate::host::{META, join_all};
-use crate::{Host, moves, refusals};
+use crate::futures::join_all;
+use crate::host::{Host, META, survey};
+use crate::refusals;
 
-/// A leader reports after this time that a wait for locks has not ended.
+/// A leader answers an `AWAIT`, which waits for another transaction's locks, after this time even if the locks are still held.
 const WAIT: Duration = Duration::from_millis(500);
-/// How often a command may wait so long.
+/// The most [`WAIT`] periods that a command waits for locks before it is refused.
 const WAITS_MAX: u32 = 20;
+
+/// A [`Host`] that also holds the state which the transactions of several connections share.
+pub trait TransactionHost: Host {
+    /// The batcher of this thread.
+    fn batcher(&self) -> &Batcher;
+
+    /// The node's queues of blocked clients, if it serves several clients.
+    fn contenders(&self) -> Option<&Contenders> {
+        None
+    }
+}
 
 /// A decoded command.
 pub(crate) struct Call<'a> {
     command: &'static Command,
     db: Db,
     args: Args<'a>,
-    /// Its log encoding.
+    /// The command in the log encoding.
     bytes: &'a [u8],
 }
 
-/// The name and the arguments of a [`Call`]. Unlike a `Cow`, it is covariant.
+/// The name and the arguments of a [`Call`], owned or borrowed. A `Cow` would not do, because it is not covariant in `'a`.
 enum Args<'a> {
     Own(Vec<&'a [u8]>),
     Shared(&'a [&'a [u8]]),
@@ -77,7 +95,23 @@ impl<'a> Deref for Args<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// How it locks its keys.
+    #[inline]
+    fn is_write(&self) -> bool {
+        self.command.handler.is_write()
+    }
+
+    /// Whether the call is a read-only script that was encoded as a write, so that it runs in order with the writes of its request.
+    fn is_logged_read(&self) -> bool {
+        engine::unlogged_script(self.command, &self.args).is_some()
+    }
+
+    /// The command itself, or the queued commands of an EXEC.
+    fn flattened(&self) -> impl Iterator<Item = Call<'a>> + use<'a> {
+        let is_exec = self.command.id == engine::transaction::EXEC.id;
+        Call::all(if is_exec { self.args[2] } else { self.bytes })
+    }
+
+    /// The mode in which the command locks its keys.
     fn mode(&self) -> Mode {
         match self.command.handler.is_write() {
             true => Mode::Exclusive,
@@ -88,7 +122,7 @@ impl<'a> Call<'a> {
     fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = Call<'a>> {
         std::iter::from_fn(move || {
             let (start, mut args) = (bytes, Vec::new());
-            let (command, db) = commands::cross::decode(&mut bytes, &mut args)?;
+            let (command, db) = engine::cross::decode(&mut bytes, &mut args)?;
             Some(Call {
                 command,
                 db,
@@ -98,12 +132,12 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// As [`Call::all`] for so many commands, whose arguments share one allocation.
+    /// Like [`Call::all`], but the arguments share one allocation. `count` is the expected number of commands.
     fn all_in(mut bytes: &'a [u8], count: usize, all: &'a mut Vec<&'a [u8]>) -> Vec<Call<'a>> {
         let mut heads = Vec::with_capacity(count);
         all.reserve((3 * count).max(16));
         let (mut start, mut first) = (bytes, 0);
-        while let Some((command, db)) = commands::cross::decode_appending(&mut bytes, all) {
+        while let Some((command, db)) = engine::cross::decode_appending(&mut bytes, all) {
             heads.push((
                 command,
                 db,
@@ -151,7 +185,7 @@ impl Client {
     }
 }
 
-/// What the commands of one batch share.
+/// The state shared by the commands of one batch.
 #[derive(Default)]
 pub(crate) struct Shared {
     /// Set while the batch is in flight.
@@ -168,7 +202,7 @@ impl Shared {
             seed,
             written,
         } = self;
-        // A batch that pauses gets another context, whose transactions need other ids.
+        // Replace the seed: a batch that pauses resumes with a new context, which must not draw the same transaction ids again.
         let rng = Rng::new(std::mem::replace(seed, Rng::new(!*seed).draw()));
         Context {
             host,
@@ -185,7 +219,7 @@ impl Shared {
     }
 }
 
-/// A batch while it runs.
+/// The state of a running batch.
 pub(crate) struct Context<'c, H> {
     pub(crate) host: &'c H,
     client: Option<&'c Client>,
@@ -193,15 +227,16 @@ pub(crate) struct Context<'c, H> {
     pub(crate) slots: Rc<SlotMap>,
     rng: Rng,
     written: &'c mut Vec<ShardId>,
-    /// The waits of the current command that have timed out.
+    /// How many of the current command's waits for locks have timed out; at most `WAITS_MAX`.
     waits: u32,
-    /// A command has halted, perhaps at a local replica that lags, so stale reads go to leaders from now on.
+    /// Set once a command has halted. A lagging local replica may have caused that, so even `READONLY` reads then go to leaders.
     needs_leader: bool,
-    /// The transaction in progress stands for a stretch of a pipeline.
+    /// The current transaction runs a *stretch*: consecutive commands of a pipeline that commit together.
     is_stretch: bool,
-    /// It is an EXEC.
+    /// The current transaction is an EXEC.
     is_exec: bool,
-    /// Present and set once the batch has waited for a leader in vain. It replaces the client's, so that no request waits again.
+    /// Once a wait for a leader has timed out, this holds a flag that is already set. Later requests carry it instead of the client's
+    /// [`HangUp`]. They then look like requests of a disconnected client, which do not wait for a leader.
     timed_out: Option<HangUp>,
 }
 
@@ -210,24 +245,27 @@ impl<'c, H> Context<'c, H> {
         self.client.expect("a batch in flight has its client")
     }
 
-    /// Completes a request of the client's commands. Returns whether a guard now precedes them.
+    /// Adds the client's state to a request. Returns whether it has put a `GUARD` command first, whose reply the caller must skip. A
+    /// `GUARD` keeps the request's later commands from running once one of them has halted.
     fn attach(&self, commands: &mut Commands, shard: ShardId) -> bool {
         self.client().attach(commands, self.needs_leader);
         if let Some(timed_out) = &self.timed_out {
             commands.set_hang_up(timed_out);
         }
-        // Once slots have moved, shard 0 takes an unguarded write for that of a node that knows no other shard.
+        // Once slots have moved, shard 0 assumes that a write without a `GUARD` comes from a node that does not know of the other shards.
+        // So even a single write to shard 0 gets one.
         commands.guard(shard == META && (self.slots.epoch() > 0 || self.slots.shards() == 1))
     }
 }
 
 impl<H> Context<'_, H> {
-    /// A step before the decision. It stops waiting for a leader once the client has hung up, so that no write comes late.
+    /// Builds a request that precedes the commit decision. It stops waiting for a leader once the client has disconnected, so that no write
+    /// is applied late.
     fn request(&self, command: &Command, argument: &[u8]) -> Commands {
         self.tie(request(command, argument))
     }
 
-    /// Ties a request to the client's connection.
+    /// Makes a request stop waiting for a leader once the client has disconnected, or at once if `timed_out` is present.
     fn tie(&self, mut commands: Commands) -> Commands {
         if let Some(client) = self.client {
             commands.set_hang_up(self.timed_out.as_ref().unwrap_or(&client.hang_up));
@@ -237,7 +275,8 @@ impl<H> Context<'_, H> {
 }
 
 impl<H: Host> Context<'_, H> {
-    /// Takes the node's current slot map, with the one in a [`Halt::Moved`]. Returns whether that is news.
+    /// If the halt is a [`Halt::Moved`], passes its slot map to the node. Then takes the node's map, and returns whether that is a newer
+    /// one.
     pub(crate) fn learn(&mut self, halt: &Halt) -> bool {
         if let Halt::Moved(slots) = halt {
             self.host.adopt_slots(slots);
@@ -251,12 +290,13 @@ impl<H: Host> Context<'_, H> {
         before.epoch() != self.slots.epoch()
     }
 
-    /// After a refusal: whether it may be that of a shard that was emptied and removed. If so, takes the current slot map.
+    /// Checks whether a refusal may have come from a shard that a resize has removed. If so, refreshes the slot map.
     pub(crate) fn has_lost_shards(&mut self) -> bool {
         self.host.routing().shards() < self.slots.shards() && self.refresh_slots()
     }
 
-    /// Does what a halt asks for before its command is sent again. Returns whether the slot map has changed.
+    /// Removes the cause of a halt, so that the command can be sent again: waits until the transaction that holds the lock has ended, or
+    /// adopts the shard's slot map. Returns whether the slot map has changed.
     pub(crate) async fn follow(&mut self, shard: ShardId, halt: &Halt) -> Result<bool, Refusal> {
         if let Halt::Locked(id) = *halt {
             let (_timer, mut ended) = (self.host.time_lock_wait(), None);
@@ -269,14 +309,14 @@ impl<H: Host> Context<'_, H> {
         Ok(self.learn(halt))
     }
 
-    /// Learns what these shards own.
+    /// Asks these shards which slots they own, and refreshes the slot map.
     async fn survey(&mut self, shards: impl Iterator<Item = ShardId>) {
-        join_all(shards.map(|shard| moves::survey(self.host, shard, SlotRange::ALL, 1))).await;
+        join_all(shards.map(|shard| survey(self.host, shard, SlotRange::ALL, 1))).await;
         self.refresh_slots();
     }
 
-    /// Waits up to 500 ms until a transaction is gone from a shard, or with `or_granted` has its locks there. Returns the shard's
-    /// time then.
+    /// Waits up to [`WAIT`] until the transaction `id` has ended on a shard. If `or_granted` is set, the wait also ends when that
+    /// transaction gets its locks there. Returns the shard's time, or `None` on timeout.
     async fn poll_locks(
         &mut self,
         shard: ShardId,
@@ -294,7 +334,7 @@ impl<H: Host> Context<'_, H> {
         Ok(Some(now))
     }
 
-    /// Runs a step on locks. It waits for a leader even if the client has hung up, but not after [`Context::timed_out`].
+    /// Sends a lock protocol command. It waits for a leader even if the client has disconnected, but not after [`Context::timed_out`].
     async fn ask(
         &self,
         shard: ShardId,
@@ -308,8 +348,8 @@ impl<H: Host> Context<'_, H> {
         Ok(Outcome::of(step, send(self.host, shard, commands).await?))
     }
 
-    /// Sends a step whose argument is the transaction's id to these shards.
-    async fn tell(
+    /// Sends a lock protocol command whose argument is the transaction's id to these shards.
+    async fn ask_each(
         &self,
         step: &Command,
         id: TransactionId,
@@ -341,14 +381,18 @@ async fn send(
         .unwrap_or(Reply::Null))
 }
 
-/// Deletes keys of database 0, on each shard by itself.
-pub(crate) async fn unlink(host: &impl Host, seed: u64, keys: &[&[u8]]) -> Reply<'static> {
+/// Deletes keys of database 0. The shards delete independently, without a transaction.
+pub(crate) async fn unlink(
+    host: &impl TransactionHost,
+    seed: u64,
+    keys: &[&[u8]],
+) -> Reply<'static> {
     if keys.is_empty() {
         return Reply::ZERO;
     }
-    let (mut bytes, command) = (Vec::new(), commands::by_name(b"unlink"));
+    let (mut bytes, command) = (Vec::new(), engine::by_name(b"unlink"));
     let command = command.expect("UNLINK is a command");
-    commands::log::encode(&mut bytes, command.id, Db::default(), keys);
+    engine::log::encode(&mut bytes, command.id, Db::default(), keys);
     let call = Call::all(&bytes).next().expect("it was encoded here");
     let mut shared = Shared {
         client: Some(Client::default()),
@@ -370,7 +414,7 @@ pub(crate) async fn ask(
     Ok(Outcome::of(step, reply))
 }
 
-/// As [`send_all`], for requests of one step.
+/// Like [`send_all`], for requests that all carry the lock protocol command `step`. Decodes each reply as that command's outcome.
 async fn ask_all(
     host: &impl Host,
     step: &Command,

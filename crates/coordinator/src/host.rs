@@ -1,88 +1,33 @@
 //! The coordinator's interfaces to its node.
 
-use std::future::poll_fn;
-use std::ops::Deref;
-use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use base::spare::Spare;
-use base::{Clock, Db, Format, NodeId, ShardId, SlotMap};
-use commands::{Command, Reply};
+use base::{ClusterId, Db, Format, NodeId, ShardId, SlotMap, SlotRange};
+use engine::cross::handover::{self, SURVEY, Survey};
+use engine::{Command, Reply};
 use keyspace::{Settings, ShardState, TransactionId};
-use node::{EraseError, EraseStep, Eraser, Fsync, Position, ReadView, SnapshotFailure};
+use node::{EraseError, EraseStep, Eraser, Fsync, Position, SnapshotFailure};
 use shard::{Commands, Response, TermReport};
 
 use crate::calls::Endpoint;
+use crate::futures::Timers;
 use crate::read_index::{ReadHost, ReadIndexes};
-use crate::{Batcher, Contenders, refusals};
+use crate::refusals;
 
 /// The shard whose log orders cluster-wide state.
 pub(crate) const META: ShardId = ShardId(0);
 
-/// The guarantee that a local read needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Freshness {
-    /// The replica is the sole voter, or holds a lease.
-    Linearizable,
-    /// The replica may lag, but its data may be served (`READONLY`).
-    Stale,
-    /// None: the result is never shown to a client.
-    Estimate,
-}
-
-/// A local keyspace, borrowed for reads.
-pub type View<'r, R> = ReadView<'r, <R as Replicas>::Guard<'r>, <R as Replicas>::Clock>;
-
-/// The state of this node that is available without waiting.
-pub trait Replicas {
-    /// Keeps writes away from a keyspace.
-    type Guard<'r>: Deref<Target = ShardState>
-    where
-        Self: 'r;
-    /// The clock of leases and expiry.
-    type Clock: Clock;
-
-    /// The number of shards; 0 until the node has joined a cluster.
-    fn shards(&self) -> u32;
-    /// The owners of the slots, as far as this node knows them. It takes no lock.
-    fn slot_map(&self) -> Rc<SlotMap>;
-    /// The reason why there are no shards.
-    fn unavailable(&self) -> String;
-    /// The format in use.
-    fn format(&self) -> Format;
-    /// Whether this node leads the shard.
-    fn leads(&self, shard: ShardId) -> bool;
-    /// The node that leads the shard, as far as this one knows.
-    fn leader(&self, shard: ShardId) -> Option<NodeId>;
-    /// Whether this node knows a leader of the shard.
-    fn has_leader(&self, shard: ShardId) -> bool {
-        self.leader(shard).is_some()
-    }
-    /// Whether the shard's leader answers requests with `BUSY`, as far as this node knows.
-    fn is_busy(&self, _shard: ShardId) -> bool {
-        false
-    }
-    /// Whether a slow command keeps the local replica from applying further entries.
-    fn has_job(&self, _shard: ShardId) -> bool {
-        false
-    }
-    /// The shard's keyspace, if the local replica can give that guarantee now.
-    fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
-    /// A seed for a read that picks at random.
-    fn random(&self) -> u64;
-}
-
-/// What happened to a request across shards, for metrics. No decision depends on it.
+/// An event in cross-shard processing, for metrics. No decision depends on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A transaction committed, or a read-only one was validated.
     Completed {
-        /// The number of its commands.
+        /// The number of commands in the transaction.
         commands: usize,
-        /// The number of its shards; 1 for a command that only queued for a lock.
+        /// The number of participating shards; 1 for a command that only queued for a lock.
         shards: usize,
     },
     /// An attempt of a transaction met a conflict.
@@ -91,14 +36,6 @@ pub enum Event {
     Recovered,
     /// A [`Cut`](crate::Cut) locks all shards.
     WritesPaused,
-}
-
-/// The time of the node.
-pub trait Timers {
-    /// The time since some fixed moment. It never goes back.
-    fn monotonic(&self) -> Duration;
-    /// Resolves after that time.
-    fn sleep(&self, time: Duration) -> impl Future<Output = ()>;
 }
 
 /// Carries requests to shards and messages to other nodes.
@@ -118,34 +55,36 @@ pub trait Host: Timers {
     /// Sends an encoded [`Message`](crate::message::Message) to all connected nodes at once. Resolves to the answers that arrived.
     fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>>;
 
-    /// Puts settings in force on this node, unless it has newer ones.
+    /// Applies settings on this node, unless it has newer ones.
     fn adopt_settings(&self, settings: Settings);
+
+    /// Whether the cluster's format has that feature, as far as this node knows.
+    fn has_feature(&self, _feature: base::Feature) -> bool {
+        false
+    }
 
     /// The number of databases, as far as this node knows.
     fn db_count(&self) -> usize {
         Db::COUNT_MIN
     }
 
-    /// The same as [`Replicas::slot_map`].
+    /// This node's slot map; see [`Replicas::slot_map`](crate::Replicas::slot_map).
     fn routing(&self) -> Rc<SlotMap>;
 
     /// Merges what a shard has reported into this node's slot map.
     fn adopt_slots(&self, slots: &SlotMap);
 
-    /// That of this thread.
-    fn batcher(&self) -> &Batcher;
-
-    /// The node's calls and the leader of a shard, if that can be called.
+    /// The call endpoint and the shard's leader, if that leader is reachable.
     fn leader_link(&self, _shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
         None
     }
 
-    /// The nodes of a shard's voters, as far as this one knows.
+    /// The nodes of a shard's voters, as far as this node knows.
     fn voters(&self, _shard: ShardId) -> Vec<NodeId> {
         Vec::new()
     }
 
-    /// The same as [`Replicas::has_leader`].
+    /// Whether the shard has a known leader; see [`Replicas::has_leader`](crate::Replicas::has_leader).
     fn is_led(&self, _shard: ShardId) -> bool {
         true
     }
@@ -155,7 +94,13 @@ pub trait Host: Timers {
         None
     }
 
-    /// Runs `work` on the local replica with a random number, if its data may be [served](Freshness::Stale).
+    /// Whether this node has begun to shut down.
+    fn is_stopping(&self) -> bool {
+        false
+    }
+
+    /// Calls `work` with the state of the local replica, which may lag, and a random number. Returns `None` if this node has no replica
+    /// that could serve a `READONLY` client now.
     fn with_replica<T: 'static>(
         &self,
         _shard: ShardId,
@@ -164,25 +109,21 @@ pub trait Host: Timers {
         async { None }
     }
 
-    /// That of this node, if it is measured.
+    /// The memory that the node has left, from which requests reserve room for large copies. `None` if it is not measured.
     fn spare(&self) -> Option<&Spare> {
-        None
-    }
-
-    /// Those of this node, if it serves several clients.
-    fn contenders(&self) -> Option<&Contenders> {
         None
     }
 
     /// Counts the event, if this host keeps metrics.
     fn note(&self, _event: Event) {}
 
-    /// The number of the client, if this host wants to [see](Host::trace_transaction) its transactions.
+    /// The number of the client whose request is running, if this host [traces](Host::trace_transaction) its transactions. Only the
+    /// simulator does that.
     fn traced_client(&self) -> Option<usize> {
         None
     }
 
-    /// Shows the commands of such a client, in their log encoding, before their transaction with writes can be decided.
+    /// Reports a traced client's commands, in the log encoding, before their writing transaction can be decided.
     fn trace_transaction<'c>(
         &self,
         _id: TransactionId,
@@ -197,23 +138,26 @@ pub trait Host: Timers {
 
 /// The replicas, log and snapshots of this node, for `WAIT`, `SAVE` and backups.
 pub trait NodeHost: Host + ReadHost {
-    /// The node's calls.
+    /// The endpoint for calls to other nodes.
     fn calls(&self) -> &Arc<Endpoint>;
     /// How long a request waits for a leader.
     fn timeout(&self) -> Duration;
-    /// When the log is synced.
+    /// The node's cluster and the format in use, once it has joined.
+    fn cluster(&self) -> Option<(ClusterId, Format)>;
+    /// The policy for syncing the log.
     fn fsync(&self) -> Fsync;
-    /// The same as [`Replicas::shards`].
+    /// The number of shards, also while the cluster's format is too old to serve clients: the backup must keep their logs meanwhile.
     fn shard_count(&self) -> u32;
-    /// The same as [`Replicas::leader`].
+    /// The shard's leader, if known; see [`Replicas::leader`](crate::Replicas::leader).
     fn leader_of(&self, shard: ShardId) -> Option<NodeId>;
     /// The last entry that the local replica has applied; 0 without one.
     fn applied_index(&self, shard: ShardId) -> u64;
-    /// Those of this thread.
+    /// The read index state of this thread.
     fn read_indexes(&self) -> &ReadIndexes;
-    /// The report of the local replica at some time after the call, if its data may be [served](Freshness::Stale).
+    /// The local replica's Raft term, role and voters, at some time after the call. `None` if this node has no replica that could serve a
+    /// `READONLY` client now.
     fn term_report(&self, shard: ShardId) -> impl Future<Output = Option<TermReport>>;
-    /// The position of the local replica, if there is one, at some time after the call.
+    /// The log position of the local replica, if there is one, at some time after the call.
     fn position(&self, shard: ShardId) -> impl Future<Output = Option<Position>>;
     /// Waits until all that the log holds now is durable; false if the log has failed.
     fn sync_log(&self) -> impl Future<Output = bool>;
@@ -234,28 +178,6 @@ pub trait NodeHost: Host + ReadHost {
     }
 }
 
-/// The output of `future`, unless `over` resolves first.
-pub(crate) async fn until<F: Future>(
-    over: impl Future<Output = ()>,
-    future: F,
-) -> Option<F::Output> {
-    let (mut future, mut over) = (pin!(future), pin!(over));
-    poll_fn(|context| match future.as_mut().poll(context) {
-        Poll::Ready(output) => Poll::Ready(Some(output)),
-        Poll::Pending => over.as_mut().poll(context).map(|()| None),
-    })
-    .await
-}
-
-/// The output of `future`, unless `time` passes first.
-pub(crate) async fn within<T>(
-    host: &impl Timers,
-    time: Duration,
-    future: impl Future<Output = T>,
-) -> Option<T> {
-    until(host.sleep(time), future).await
-}
-
 /// Runs one internal command. `args` lacks its name. A refusal becomes an error reply.
 pub(crate) async fn call(
     host: &impl Host,
@@ -271,72 +193,24 @@ pub(crate) async fn call(
     }
 }
 
-/// Futures that run concurrently while [`InFlight::next`] is awaited.
-pub(crate) struct InFlight<F>(Vec<Pin<Box<F>>>);
-
-impl<F: Future> FromIterator<F> for InFlight<F> {
-    fn from_iter<I: IntoIterator<Item = F>>(futures: I) -> InFlight<F> {
-        InFlight(futures.into_iter().map(Box::pin).collect())
-    }
+/// Asks a shard for the ownership and size of a slot range, and adopts its slot map on this node. With `batch_bytes` 0, the result lists
+/// the shard's scripts instead of the first batch of slots that a resize would move from the range.
+pub(crate) async fn survey(
+    host: &impl Host,
+    shard: ShardId,
+    range: SlotRange,
+    batch_bytes: usize,
+) -> Result<Survey, Reply<'static>> {
+    ask_survey(host, shard, &handover::survey_argument(range, batch_bytes)).await
 }
 
-impl<F: Future> InFlight<F> {
-    pub(crate) fn push(&mut self, future: F) {
-        self.0.push(Box::pin(future));
-    }
-
-    /// The outputs of all that have ended, once one has; none if there are no futures.
-    pub(crate) async fn next(&mut self) -> Vec<F::Output> {
-        poll_fn(|context| self.poll_next(context)).await
-    }
-
-    pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Vec<F::Output>> {
-        let mut outputs = Vec::new();
-        self.0.retain_mut(|future| {
-            let polled = future.as_mut().poll(context);
-            polled.map(|output| outputs.push(output)).is_pending()
-        });
-        match outputs.is_empty() && !self.0.is_empty() {
-            true => Poll::Pending,
-            false => Poll::Ready(outputs),
-        }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-}
-
-/// Runs two futures concurrently.
-pub(crate) async fn join<A: Future, B: Future>(one: A, other: B) -> (A::Output, B::Output) {
-    let (mut one, mut other, mut outputs) = (pin!(one), pin!(other), (None, None));
-    poll_fn(|context| {
-        if outputs.0.is_none()
-            && let Poll::Ready(output) = one.as_mut().poll(context)
-        {
-            outputs.0 = Some(output);
-        }
-        if outputs.1.is_none()
-            && let Poll::Ready(output) = other.as_mut().poll(context)
-        {
-            outputs.1 = Some(output);
-        }
-        match std::mem::take(&mut outputs) {
-            (Some(one), Some(other)) => Poll::Ready((one, other)),
-            partial => {
-                outputs = partial;
-                Poll::Pending
-            }
-        }
-    })
-    .await
-}
-
-/// Runs futures concurrently; the outputs are in the order of completion.
-pub(crate) async fn join_all<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
-    let (mut pending, mut outputs) = (InFlight::from_iter(futures), Vec::new());
-    while !pending.is_empty() {
-        outputs.extend(pending.next().await);
-    }
-    outputs
+pub(crate) async fn ask_survey(
+    host: &impl Host,
+    shard: ShardId,
+    argument: &[u8],
+) -> Result<Survey, Reply<'static>> {
+    let reply = call(host, shard, &SURVEY, &[argument]).await;
+    let survey = Survey::of(&reply).ok_or(reply)?;
+    host.adopt_slots(&survey.slots);
+    Ok(survey)
 }

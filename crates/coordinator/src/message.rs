@@ -1,7 +1,8 @@
 //! The table of calls between nodes, which [`crate::calls`] carries. They are in no log.
 //!
 //! A message starts with its number, and the table below [`Message`] has the numbers and [layouts](mod@base::layout). The answer is empty
-//! unless the variant names one, and from a node that does not know the number. A number is never reused: a retired one stays as a comment.
+//! unless the variant documents one. A node that does not know the number also gives an empty answer. A number is never reused: a retired
+//! one stays as a comment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,14 +14,12 @@ use base::layout::{
 };
 use base::usage::Usage;
 use base::{Db, NodeId, ShardId, tagged, varint};
-pub use commands::messages::Published;
+pub use engine::messages::Published;
 use node::Position;
-use node::wire::Heard;
 
 use crate::acl::Password;
+use crate::announcement::Announcement;
 use crate::pause::PauseAnnouncement;
-use crate::read_index::take_shard;
-use crate::sentinel::Announcement;
 
 // The numbers of the calls that are not answered inline.
 const POSITIONS: u8 = 32;
@@ -38,19 +37,19 @@ const KEY_COUNTS: u8 = 72;
 const SETTINGS_CHANGE: u8 = 82;
 const USAGE: u8 = 90;
 
-/// The answer to a call of [`Pace::Task`] that is malformed, fails, or is one too many.
+/// The answer to a call of [`Pace::Task`] that is malformed, fails, or exceeds the limit of pending requests.
 pub const REFUSED: &[u8] = &[0];
 
 /// Where a call is answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
-    /// At once, on the thread that also carries the heartbeats.
+    /// Immediately, on the thread that also carries the heartbeats.
     Inline,
     /// On another thread, because it takes time in proportion to the node's clients or shards, or waits for them.
     Blocking,
     /// By a task of the coordinator, because it waits for replicas or the disk.
     Task,
-    /// By such a task too. It is a [`Capture`].
+    /// By a coordinator task, for a [`Capture`] message.
     Capture,
 }
 
@@ -71,88 +70,93 @@ impl Pace {
     }
 }
 
-/// A question to another node.
+/// A request to another node. Each variant is described as an instruction to the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message<'m> {
-    /// Deliver these in order; before format 3. Answer: [`encode_counts`] of the receivers.
-    Publish(Vec<Published<'m>>),
     /// List the topics that have subscribers and match the pattern, if any. Answer: [`encode_names`].
     Names(TopicKind, Option<&'m [u8]>),
     /// Count the subscribers of these topics. Answer: [`encode_counts`].
     Counts(TopicKind, Vec<&'m [u8]>),
     /// Whether the sender has subscribers. See [`crate::pubsub`].
     Listening(bool),
-    /// The sender has subscribers and is slow: count them from this [`Table`](crate::pubsub::Table); format 4.
+    /// The sender has subscribers and is slow: for the reply to `PUBLISH`, count them from this [`Table`](crate::pubsub::Table) of
+    /// subscribers by topic, instead of waiting for the sender's report.
     Subscriptions(&'m [u8]),
-    /// Answer once you have sent the receipts for all committed messages, or cannot; format 4.
+    /// Answer once you have reported to their publishers how many subscribers got each committed Pub/Sub message, or once you cannot.
     AwaitReceipts,
-    /// Report your replicas' positions in these shards, after a sync if it is asked for; format 2. Answer: [`encode_positions`].
+    /// Report your replicas' positions in these shards, after a sync if it is asked for. Answer: [`encode_positions`].
     Positions(bool, BTreeSet<ShardId>),
-    /// Take snapshots that reach these indexes, one per shard; format 2. Answer: [`encode_saved`].
+    /// Take snapshots that reach these indexes, one per shard. Answer: [`encode_saved`].
     Save(Vec<u64>),
-    /// Erase what was deleted up to these indexes, one per shard, unless your answer would be this earlier one; format 5. Answer:
-    /// [`encode_erased`].
+    /// Erase the data deleted up to these indexes, one per shard. The second list is your answer to the previous such call: skip the work
+    /// if your answer would be the same. Needs format 5. Answer: [`encode_erased`].
     Erase(Vec<u64>, Vec<u64>),
     /// Report your terms in these shards, and the read indexes of those that you lead. Answer: [`crate::read_index::answer`].
     Terms(Vec<ShardId>),
-    /// Run these commands in your next batch; format 3. A seed, the traced client plus 1 or 0, and their log encoding. The module
-    /// `arbiter` has the answer.
+    /// Run these commands in your next batch. The fields are a seed; the client's number plus 1 if the simulator traces it, or else 0; and
+    /// the commands in the log encoding. The module `arbiter` describes the answer.
     Batch(u64, u64, &'m [u8]),
-    /// The same with a receipt, whose epoch and digest of the routing precede the commands; format 4.
+    /// Like `Batch`, but have the shards record the outcome under an id (a *receipt*), so that the sender can learn it if you fail. The two
+    /// extra fields are the epoch of that id, and a hash of the shards to which the sender routes the keys.
     BatchWithReceipt(u64, u64, u64, u64, &'m [u8]),
-    /// Serve this argument of a batch of reads from your replica of the shard; format 3. The module `followers` has the answer.
+    /// Serve this batch of reads from your replica of the shard. The module `reads::remote` describes the answer.
     Read(ShardId, &'m [u8]),
-    /// Do this for the archive with this id; format 3. The module `archive::upload` has the calls and their answers.
+    /// Run this request of the continuous backup, for its archive with this id. The module `archive::upload` has the requests and their
+    /// answers.
     Archive(u64, &'m [u8]),
-    /// Answer once you have delivered the events of all shards; format 4. See [`crate::pubsub::catch_up_all`].
+    /// Answer once you have delivered to your subscribers the earlier Pub/Sub messages and keyspace events of all shards, or after a
+    /// timeout. See [`crate::pubsub::catch_up_all`].
     CatchUp,
     /// Adopt these settings, as [`keyspace::Settings::encode`] writes them.
     Settings(&'m [u8]),
-    /// If your settings have this version, make these changes; format 3. Answer: 1 if the node has the result, or 0.
+    /// If your settings have this version, make these changes. Answer: 1 if the node has the result, or 0.
     SettingsChange(u64, Vec<(&'m str, Option<&'m [u8]>)>),
     /// Act on the client with this id. Answer: 1 if it was done, or 0.
     Client(ClientAction, u64),
     /// Record the sender's addresses and health.
     Announce(Announcement),
-    /// Expect a Sentinel client from this host. Answer: 1.
+    /// A Sentinel lookup from this host is about to get your address as the master's, so treat the host's next connections as those of a
+    /// Sentinel client. Answer: 1.
     Referral(IpAddr),
-    /// A Sentinel client on this host has been given the list of replicas.
+    /// A Sentinel lookup from this host is getting the list of replicas, so treat the host's next connections as those of a Sentinel
+    /// client, which takes you for a replica unless you are the master.
     Listing(IpAddr),
-    /// Run `CLIENT LIST` or `CLIENT KILL` on your clients. Its arguments, from the subcommand on. Answer: [`ClientsAnswer`].
+    /// Run `CLIENT LIST` or `CLIENT KILL` on your clients, with these arguments from the subcommand on. Answer: [`ClientsAnswer`].
     Clients(Vec<&'m [u8]>),
     /// Merge the sender's state of `CLIENT PAUSE`.
     Pause(PauseAnnouncement),
-    /// The sender has monitors: broadcast your clients' calls for a while.
+    /// The sender has clients that run `MONITOR`: for a while, broadcast each command of your clients as a `Call`.
     Monitor,
-    /// Show this line to your monitors.
+    /// Show this line to your clients that run `MONITOR`.
     Call(&'m [u8]),
     /// Report how long your replica has not used a key. Answer: [`crate::idle_time::answer`].
     IdleTime(ShardId, Db, &'m [u8]),
-    /// Note a scan. The fingerprint of its assignment of slots; format 3. Answer: 1 if a recent scan had another, or 0.
+    /// Record that a `SCAN` on the cluster port has begun under the assignment of slots to primaries that has this fingerprint. Answer: 1
+    /// if a recent scan began under another assignment, so that this one must cover all slots; or 0.
     Scan(u64),
-    /// Count the keys in your replicas of these shards; format 3. Answer: [`crate::key_counts::encode`].
+    /// Count the keys in your replicas of these shards. Answer: [`crate::key_counts::encode`].
     KeyCounts(BTreeSet<ShardId>),
     /// Report the version of the settings. Answer: the version, u64, from the leader of shard 0; 0 from others.
     SettingsVersion,
-    /// Report your `redis.password`; format 3. Answer: [`NodePassword`], once the node has joined.
+    /// Report your `redis.password`. Answer: [`NodePassword`], once the node has joined.
     Password,
-    /// Report the requests that you have sampled; format 3. Answer: [`encode_usage`].
+    /// Report the requests that you have sampled. Answer: [`encode_usage`].
     Usage,
-    /// These requests keep spanning shards on the sender: show them in your status; format 3.
+    /// These kinds of requests keep using several shards at once on the sender: show them in your status.
     Spanning(Usage),
     /// Show this sample of that node's load in your dashboard. It is a JSON object.
     Load(NodeId, &'m [u8]),
 }
 
 tagged!(Message<'a>, "call", {
-    1 => Publish(messages: Repeated),
+    // Retired: 1, which published Pub/Sub messages without the log.
     2 => Names(kind, pattern: Pattern),
     3 => Counts(kind, names: Readable),
     4 => Listening(has_subscribers),
     5 => Subscriptions(table: Rest),
     POSITIONS => Positions(sync, shards: List),
     SAVE => Save(indexes: List),
-    // 34 asked for read indexes under a lease.
+    // Retired: 34, which asked for read indexes under a lease.
     BATCH => Batch(seed, client, commands: Rest),
     READ => Read(shard, argument: Rest),
     ARCHIVE => Archive(id, call: Rest),
@@ -182,7 +186,7 @@ tagged!(Message<'a>, "call", {
 }, records: POSITIONS | SAVE | ERASE);
 
 impl<'m> Message<'m> {
-    /// The bytes to broadcast.
+    /// Encodes the message for a call or a broadcast.
     pub fn encode(&self) -> Vec<u8> {
         Plain::encode(self)
     }
@@ -198,40 +202,43 @@ pub fn encode_usage(usage: &Usage) -> Vec<u8> {
     Plain::encode(usage)
 }
 
-/// Reads what [`encode_usage`] wrote.
+/// Decodes the output of [`encode_usage`].
 pub fn decode_usage(bytes: &[u8]) -> Option<Usage> {
     Plain::decode(bytes, "usage").ok()
 }
 
-/// A request or an answer of a [`crate::capture`]. These have a kind of item, and numbers, of their own; format 2.
+/// A request or an answer of a [`crate::capture`], which snapshots all shards at one moment for a backup. These messages are numbered
+/// separately from `Message`, and travel between nodes as items of the kind `node::wire::Kind::Capture`.
+///
+/// Each variant's description begins with its kind number.
 ///
 /// # Layout
 /// Kind u8, the call's id u64, shard u32, two u64 arguments, then bytes to the end.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Capture {
-    /// 1: answered by `Index` at the leader, by `Redirect` elsewhere.
+    /// 1: requests a read index. Answered by `Index` at the leader, and by `Redirect` elsewhere.
     ReadIndex,
     /// 10: answered by `Index` once the replica has applied this index and writes no snapshot for another capture.
     Ready(u64),
     /// 11: begins a snapshot at or after this index. Answered by `Index`, or by `Occupied` if another capture came first.
     Begin(u64),
-    /// 2: names the id of a `Begin`. Answered by `Index` once the snapshot is written.
+    /// 2: opens the snapshot with this `Begin` id. Answered by `Index` once the snapshot is written.
     Open(u64),
-    /// 3: names that id, after `Open`, and a chunk. Answered by `Chunk`.
+    /// 3: reads an opened snapshot, given its `Begin` id and a chunk number. Answered by `Chunk`.
     Read(u64, u64),
-    /// 4: has the id of a `Begin` as its own. Not answered.
+    /// 4: closes a snapshot. Its call id is that of the `Begin`, and it gets no answer.
     Close,
     /// 5: a log index.
     Index(u64),
-    /// 6: the leader.
+    /// 6: the leader to ask instead.
     Redirect(NodeId),
-    /// 7: empty past the end.
+    /// 7: bytes of the file; empty past the end.
     Chunk(Vec<u8>),
     /// 8: why the request cannot be served now.
     Unavailable(String),
     /// 9: why the file cannot be written or read.
     Disk(String),
-    /// 12: see `Begin`.
+    /// 12: another capture is waiting for an older snapshot.
     Occupied,
 }
 
@@ -257,7 +264,7 @@ impl Capture {
         matches!(self.fields().0, 5..=9 | 12)
     }
 
-    /// The bytes to send.
+    /// Encodes the message with its call id and shard.
     pub fn encode(&self, id: u64, shard: ShardId) -> Vec<u8> {
         let (kind, first, second, bytes) = self.fields();
         let [id, first, second] = [id, first, second].map(u64::to_le_bytes);
@@ -265,7 +272,7 @@ impl Capture {
         [&[kind][..], &id, &shard, &first, &second, bytes].concat()
     }
 
-    /// Also returns the id and the shard. `None` if it is truncated, or of an unknown kind.
+    /// Decodes the call id, the shard and the message. Returns `None` if the bytes are truncated, or of an unknown kind.
     pub fn decode(bytes: &[u8]) -> Option<(u64, ShardId, Capture)> {
         let mut it = Fields(bytes);
         let (kind, id): (u8, u64) = Pair::read(&mut it, "call").ok()?;
@@ -336,7 +343,7 @@ impl<'a> ClientsAnswer<'a> {
         Plain::encode(&self)
     }
 
-    /// `None` for the empty answer of a node of format 1, and for malformed bytes.
+    /// `None` for malformed bytes.
     pub fn decode(bytes: &'a [u8]) -> Option<ClientsAnswer<'a>> {
         Plain::decode(bytes, "answer").ok()
     }
@@ -356,24 +363,24 @@ pub enum TopicKind {
 tagged!(TopicKind, "topic", { 0 => Channel, 1 => Pattern, 2 => Shard });
 
 impl TopicKind {
-    /// In the order of their numbers.
+    /// All kinds, in the order of their wire numbers.
     pub const ALL: [TopicKind; 3] = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard];
 }
 
 /// An action on a client of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientAction {
-    /// End its blocking command as if by timeout.
+    /// End the client's blocking command as if by timeout.
     EndWait,
-    /// End its blocking command with an error.
+    /// End the client's blocking command with an error.
     Unblock,
-    /// Close its connection.
+    /// Close the client's connection.
     Kill,
 }
 
 tagged!(ClientAction, "action", { 0 => EndWait, 1 => Unblock, 2 => Kill });
 
-/// 1 and a pattern, or 0.
+/// The layout of an optional pattern: 1 and the pattern, or 0.
 struct Pattern;
 
 impl<'a> Layout<'a, Option<&'a [u8]>> for Pattern {
@@ -387,7 +394,7 @@ impl<'a> Layout<'a, Option<&'a [u8]>> for Pattern {
     }
 }
 
-/// 1, a name and a text, or 0 and a name.
+/// The layout of a setting change: 1, the name and the value, or 0 and the name for a removal.
 struct Setting;
 
 impl<'a> Layout<'a, (&'a str, Option<&'a [u8]>)> for Setting {
@@ -430,14 +437,14 @@ impl Layout<'_, IpAddr> for Mapped {
     }
 }
 
-/// The answer to [`Message::Publish`] and [`Message::Counts`].
+/// The answer to [`Message::Counts`].
 pub fn encode_counts(counts: impl Iterator<Item = usize>) -> Vec<u8> {
     let mut out = Vec::new();
     counts.for_each(|count| Plain::put(&u32::try_from(count).unwrap_or(u32::MAX), &mut out));
     out
 }
 
-/// Adds such an answer to `sums`.
+/// Adds the output of [`encode_counts`] to `sums`.
 pub fn add_counts(answer: &[u8], sums: &mut [i64]) {
     for (sum, count) in sums.iter_mut().zip(answer.as_chunks::<4>().0) {
         *sum += i64::from(u32::from_le_bytes(*count));
@@ -449,7 +456,7 @@ pub fn encode_names(names: &BTreeSet<Vec<u8>>) -> Vec<u8> {
     <Repeated>::encode(&Vec::from_iter(names.iter().map(Vec::as_slice)))
 }
 
-/// Adds such an answer to `names`.
+/// Adds the output of [`encode_names`] to `names`.
 pub fn add_names(answer: &[u8], names: &mut BTreeSet<Vec<u8>>) {
     let all: Vec<&[u8]> = <Readable>::decode(answer, "names").unwrap_or_default();
     names.extend(all.into_iter().map(<[u8]>::to_vec));
@@ -465,7 +472,7 @@ pub fn encode_version(version: Option<u64>) -> Vec<u8> {
     version.map_or_else(|| vec![0], |version| version.to_le_bytes().into())
 }
 
-/// Reads such an answer.
+/// Decodes the output of [`encode_version`].
 pub fn decode_version(answer: &[u8]) -> Option<u64> {
     answer.try_into().ok().map(u64::from_le_bytes)
 }
@@ -475,7 +482,7 @@ pub fn encode_positions(positions: &BTreeMap<ShardId, Position>) -> Vec<u8> {
     <Record<List>>::encode(positions)
 }
 
-/// Reads such an answer.
+/// Decodes the output of [`encode_positions`].
 pub fn decode_positions(answer: &[u8]) -> Option<BTreeMap<ShardId, Position>> {
     <Record<List>>::decode(answer, "positions").ok()
 }
@@ -491,7 +498,7 @@ pub fn encode_saved(outcome: Result<Vec<ShardId>, String>) -> Vec<u8> {
     })
 }
 
-/// Reads such an answer.
+/// Decodes the output of [`encode_saved`].
 ///
 /// # Errors
 /// The node's error, or why the answer is malformed.
@@ -501,7 +508,9 @@ pub fn decode_saved(answer: &[u8]) -> Result<Vec<ShardId>, String> {
     error.is_empty().then_some(saved).ok_or(error)
 }
 
-/// The answer to [`Message::Erase`]: an error, which is empty for none, and the [result](node::EraseStep::Done).
+/// The answer to [`Message::Erase`]: an error, which is empty for none, and two numbers for each shard: the id of the node's replica, and
+/// the index of the snapshot that it last received or started from. The caller compares them between calls, to notice a replica that must
+/// be erased again.
 pub fn encode_erased(outcome: Result<Vec<u64>, String>) -> Vec<u8> {
     Saved::encode(&match outcome {
         Ok(origins) => (String::new(), origins),
@@ -509,7 +518,7 @@ pub fn encode_erased(outcome: Result<Vec<u64>, String>) -> Vec<u8> {
     })
 }
 
-/// Reads such an answer.
+/// Decodes the output of [`encode_erased`].
 ///
 /// # Errors
 /// The node's error, or why the answer is malformed.
@@ -519,21 +528,8 @@ pub fn decode_erased(answer: &[u8]) -> Result<Vec<u64>, String> {
     error.is_empty().then_some(origins).ok_or(error)
 }
 
-/// The events of one log entry, for a node without a replica: shard u32, index u64, and each [`Heard`]. They get no answer.
-pub fn encode_events<'e>(
-    out: &mut Vec<u8>,
-    (shard, index): (ShardId, u64),
-    events: impl Iterator<Item = Heard<'e>>,
-) {
-    Pair::put(&(shard, index), out);
-    events.for_each(|event| event.encode(out));
-}
-
-/// Reads such a message.
-pub fn decode_events(bytes: &[u8]) -> Option<(ShardId, u64, Vec<Heard<'_>>)> {
-    let mut it = Fields(bytes);
-    let (shard, index) = Pair::read(&mut it, "entry").ok()?;
-    Some((shard, index, Heard::decode_all(it.rest())))
+pub(crate) fn take_shard(bytes: &mut &[u8]) -> Option<ShardId> {
+    varint::take(bytes).ok()?.try_into().ok().map(ShardId)
 }
 
 #[cfg(test)]
@@ -542,16 +538,7 @@ mod tests {
 
     #[test]
     fn messages_have_the_bytes_of_format_1() {
-        let published = Published {
-            sharded: true,
-            channel: b"c",
-            text: b"tx",
-        };
-        let cases: [(Message<'_>, &[u8]); 6] = [
-            (
-                Message::Publish(vec![published]),
-                b"\x01\x01\x01\0\0\0c\x02\0\0\0tx",
-            ),
+        let cases: [(Message<'_>, &[u8]); 5] = [
             (Message::Names(TopicKind::Pattern, None), b"\x02\x01\0"),
             (
                 Message::Names(TopicKind::Shard, Some(b"*")),
@@ -630,11 +617,6 @@ mod tests {
                 roles: Roles::new(&slots, roles),
             })
         };
-        let published = [true, false].map(|sharded| Published {
-            sharded,
-            channel: b"c",
-            text: b"tx",
-        });
         let mut usage = Usage::default();
         let (stems, is_entangled) = (vec![base::Prefix::stem_of(b"a:1")], true);
         let (requests, spanning) = (7, 8);
@@ -646,7 +628,6 @@ mod tests {
             base::usage::Count { requests, spanning },
         );
         let calls = [
-            Message::Publish(published.into()),
             Message::Names(TopicKind::Pattern, None),
             Message::Names(TopicKind::Shard, Some(b"*")),
             Message::Counts(TopicKind::Channel, vec![b"a", b"b"]),

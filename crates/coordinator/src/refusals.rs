@@ -1,36 +1,36 @@
-//! What a client is told when the cluster did not take its command, or may have.
+//! The error replies for a command that the cluster has refused, or whose outcome is unknown.
 //!
-//! | word | what it says | clients |
+//! | error code | meaning | client behaviour |
 //! | --- | --- | --- |
-//! | `CLUSTERDOWN` | nobody can take it now; nothing was done | go-redis, redis-rs and others try again after a pause |
-//! | `TRYAGAIN` | it was not taken; nothing was done | the same |
-//! | `MISCONF` | the disk is full; nothing was done | none tries again: somebody must make room |
-//! | `BUSY` | a script runs for too long; nothing was done | most report it: somebody may have to kill the script |
-//! | `UNCERTAIN` | it may have been done | none tries again: the program must look |
+//! | `CLUSTERDOWN` | no leader is available; the command had no effect | go-redis, redis-rs and others retry after a pause |
+//! | `TRYAGAIN` | the command was refused, and had no effect | as for `CLUSTERDOWN` |
+//! | `MISCONF` | the disk is full; the command had no effect | no retry: an operator must free space |
+//! | `BUSY` | a script is running too long; the command had no effect | most report the error: an operator may have to kill the script |
+//! | `UNCERTAIN` | the command may have taken effect | no retry: the application must check |
 //!
-//! So the words that make a client try again by itself are only said when trying again is safe.
+//! Codes that make a client retry automatically are returned only when a retry is safe.
 
 use std::borrow::Cow;
 
-pub use commands::exceeded::aborted as exec_aborted;
-use commands::{Reply, Spec};
+pub use engine::exceeded::aborted as exec_aborted;
+use engine::{Reply, Spec};
 use shard::Refusal;
 
-/// A refusal with a text that is known beforehand.
+/// An error reply with a static text.
 pub(crate) const fn text(text: &'static str) -> Reply<'static> {
     Reply::Error(Cow::Borrowed(text))
 }
 
-/// A command behind one whose outcome is unknown.
+/// The reply to a command that follows one with an unknown outcome.
 pub(crate) const BEHIND_UNCERTAIN: Reply<'static> =
     text("CLUSTERDOWN not executed: an earlier command of the pipeline has an unknown outcome");
 
-/// A command of a Sentinel client that is about to be disconnected.
+/// The reply to a Sentinel client that is about to be disconnected.
 pub const CUT_OFF: Reply<'static> = text(
     "CLUSTERDOWN not executed: this node is cut off from the cluster; reconnect through Sentinel discovery",
 );
 
-/// Shard 0 has changed the libraries, and another shard has not confirmed.
+/// The reply when shard 0 has changed the function libraries, but another shard has not confirmed that it has the change too.
 pub(crate) const LIBRARIES_PENDING: Reply<'static> = text(
     "UNCERTAIN the function libraries were changed, but not every shard has confirmed it; the others follow when they \
      are available again",
@@ -82,7 +82,8 @@ pub(crate) const fn behind(refusal: Refusal) -> Reply<'static> {
     }
 }
 
-/// The refusal of a command that had no effect, whatever became of the request that was refused.
+/// Converts `Uncertain` into a refusal that promises no effect. Use it where the client's command cannot have taken effect, whatever became
+/// of the refused request.
 pub(crate) const fn without_effect(refusal: Refusal) -> Refusal {
     match refusal {
         Refusal::Uncertain => Refusal::NotLeader { leader: None },
@@ -103,7 +104,8 @@ pub(crate) const fn is_certain(refusal: Refusal) -> bool {
     }
 }
 
-/// The reply to the writes behind a call that [stops its pipeline](commands::transient::stops_pipeline). One of them may remove what it was to return.
+/// The reply to the writes after a call that [stops its pipeline](engine::transient::stops_pipeline). They must not run, since one might
+/// delete the data that the call failed to return.
 pub const BEHIND_TOO_LARGE: Reply<'static> = text(
     "TRYAGAIN an earlier command of the pipeline exceeded a limit, so this command was not run; see the error of that command",
 );
@@ -115,7 +117,7 @@ pub const BUSY: Reply<'static> = reply(Refusal::ScriptBusy);
 pub const TOO_LARGE: Reply<'static> =
     text("ERR the command is larger than 513 MiB; nothing was written; send it in parts");
 
-/// There is nothing that could take a command on data.
+/// The reply to a data command while the node has no shards.
 pub fn no_shards(why: &str) -> Reply<'static> {
     Reply::error(format_args!("CLUSTERDOWN {why}"))
 }
@@ -123,7 +125,6 @@ pub fn no_shards(why: &str) -> Reply<'static> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format1::reply_to_parts;
 
     const ALL: [Refusal; 7] = [
         Refusal::NotLeader { leader: None },
@@ -156,22 +157,6 @@ mod tests {
             assert!(
                 is_certain(refusal) || !tried_again.contains(&&*word),
                 "{word}"
-            );
-        }
-    }
-
-    #[test]
-    fn a_part_that_took_effect_makes_the_whole_uncertain() {
-        for refusal in ALL {
-            assert_eq!(
-                word(&reply_to_parts(&[refusal], true).unwrap()),
-                "UNCERTAIN"
-            );
-            assert_eq!(reply_to_parts(&[refusal], false), Err(refusal));
-            let with_uncertain = [refusal, Refusal::Uncertain];
-            assert_eq!(
-                reply_to_parts(&with_uncertain, false),
-                Err(Refusal::Uncertain)
             );
         }
     }

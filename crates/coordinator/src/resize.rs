@@ -1,6 +1,6 @@
-//! Runs the tasks of a resize, on the node that leads shard 0. The cluster map says which task is due.
+//! Runs the tasks of a resize, on the node that leads shard 0. The cluster map determines which task is due.
 //!
-//! Each task may be repeated, also by a deposed leader after later tasks: shards ignore it then, by its number.
+//! Each task may be repeated, even by a deposed leader after later tasks. Shards recognize an outdated task by its number, and ignore it.
 
 pub mod moves;
 pub mod reconcile;
@@ -11,26 +11,27 @@ use std::time::Duration;
 use base::layout::{Layout, List, Plain};
 use base::usage::StemSizes;
 use base::{KeyFilter, Prefix, Reconciled, ShardId, Slot, SlotMap, varint};
-use commands::libraries::ADVANCE;
-use commands::resize::{LIMIT, SIZES};
-use commands::{Command, Reply};
+use engine::libraries::ADVANCE;
+use engine::resize::{LIMIT, SIZES};
+use engine::{Command, Reply};
 use keyspace::Settings;
 use node::{ResizeTask, ResizeWork};
 
-use crate::Host;
 use crate::archive::ArchiveHost;
-use crate::host::{META, call, join_all};
-use crate::moves::{Move, Pace, move_slots};
+use crate::futures::join_all;
+use crate::host::{Host, META, call};
 use crate::pubsub::catch_up_all;
+use crate::resize::moves::{Move, Pace, move_slots};
 
 /// The pause after a task has failed.
 pub const RETRY: Duration = Duration::from_millis(200);
 
-/// A move takes `keys`, and `slots` are those of the cluster map. `settings` are the newest that this node knows, and `seed` is random.
-/// The caller keeps `pace` from task to task. Only a survey has a result.
+/// Runs one task. `keys` selects the keys of a move, `slots` comes from the cluster map, `settings` are the newest that this node knows,
+/// and `seed` is random. The caller keeps `pace` from task to task. Only a `Survey` task, which follows `piccolo recover`, has a result:
+/// the owners that it has found for the slots.
 ///
 /// # Errors
-/// Why the task has to be tried again.
+/// The reason why the task must be retried.
 pub async fn run_task(
     host: &impl ArchiveHost,
     (task, keys, slots): (ResizeTask, &KeyFilter, &SlotMap),
@@ -41,7 +42,8 @@ pub async fn run_task(
     let ResizeTask { number, shards, .. } = task;
     let done = match task.work {
         ResizeWork::Survey => {
-            // Each new reason would change the map, on which the survivors must agree.
+            // Use one constant error text. The reason is stored in the cluster map, and during a recovery each change of the map needs all
+            // surviving nodes to agree.
             let found = reconcile::survey(host, task, slots).await;
             return Ok(Some(
                 found.ok_or("not all shards have reported their slots")?,
@@ -65,7 +67,8 @@ pub async fn run_task(
             move_slots(host, wanted, keys, seed, pace).await.map(drop)
         }
         ResizeWork::Retire { keep } => {
-            // In this order: while a leaving shard holds a transaction, its home may yet record a decision about it.
+            // Limit the leaving shards first. While one of them holds a transaction, a remaining shard may yet record a decision that
+            // involves it.
             limit(host, keep..shards, number, keep, slots).await?;
             catch_up_all(host).await;
             limit(host, 0..keep, number, keep, slots).await
@@ -74,8 +77,9 @@ pub async fn run_task(
     done.map(|()| None)
 }
 
-/// Keeps new transactions away from the shards from `count` on, and fails while these `shards` have old ones.
-/// They also get the generation of `slots`, in which later moves must count.
+/// Has `shards` refuse new transactions that involve a shard with an id of `count` or more, and fails while they still hold older such
+/// transactions. If the generation of `slots` is above 0, as after redundant key families were removed from it, they also adopt that map,
+/// as the basis for later moves.
 async fn limit(
     host: &impl Host,
     shards: Range<u32>,
@@ -94,7 +98,7 @@ async fn limit(
     }
 }
 
-/// Later changes reach new shards as they reach any shard that has missed them.
+/// Copies the settings and function libraries to new shards. Later changes reach them like any shard that has missed a change.
 pub(crate) async fn copy_shared_state(
     host: &impl Host,
     shards: u32,
@@ -103,9 +107,10 @@ pub(crate) async fn copy_shared_state(
     if settings.data_version() > 0 {
         let mut encoded = Vec::new();
         settings.of_data().encode(&mut encoded);
-        ask_all(host, 1..shards, &commands::settings::ADOPT, &encoded).await?;
+        ask_all(host, 1..shards, &engine::settings::ADOPT, &encoded).await?;
     }
-    // A cluster of one shard has no generation of its libraries yet, and without one no shard adopts them.
+    // Raise the libraries' version number (*generation*) first: a cluster of one shard has none yet, and no shard adopts libraries without
+    // one.
     ask(host, META, &ADVANCE, &0_u64.to_le_bytes()).await?;
     match crate::libraries::distribute(host, (1..shards).map(ShardId)).await {
         true => Ok(()),
@@ -113,29 +118,25 @@ pub(crate) async fn copy_shared_state(
     }
 }
 
-/// The estimated memory of each slot, from the shards below `shards`. With `families`, which needs format 3, also that of each
-/// stem and of each of these prefixes.
+/// Estimates the memory of each slot, from the shards below `shards`. Also estimates that of each *stem* (the leading part that groups
+/// related keys), and of each prefix in `families`.
 ///
 /// # Errors
 /// A shard did not answer.
 pub async fn measure(
     host: &impl Host,
     shards: u32,
-    families: Option<&[Prefix]>,
+    families: &[Prefix],
 ) -> Result<(Vec<u64>, StemSizes), String> {
     let (mut sums, mut all_stems) = (vec![0_u64; Slot::COUNT], StemSizes::default());
-    let families = families.map(|all| <List>::encode(&all.to_vec()));
+    let families = <List>::encode(&families.to_vec());
     for shard in (0..shards).map(ShardId) {
         let (mut sizes, mut used) = (Vec::with_capacity(Slot::COUNT), 0);
         let mut stems = StemSizes::default();
         while sizes.len() < Slot::COUNT {
             let (before, mut parts) = (sizes.len(), Vec::new());
             let first = varints([before as u64]);
-            let args: Vec<&[u8]> = [&first]
-                .into_iter()
-                .chain(&families)
-                .map(|it| &it[..])
-                .collect();
+            let args = [&first[..], &families];
             match refused(shard, call(host, shard, &SIZES, &args).await)? {
                 Reply::Array(pair) => parts = pair,
                 page => parts.push(page),
@@ -156,7 +157,7 @@ pub async fn measure(
                 return Err(format!("shard {} sent no sizes", shard.0));
             }
         }
-        // Samples miss rare large values, so they only divide the shard's true size.
+        // Samples miss rare large values, so they only apportion the shard's true size among its slots.
         let sampled: u128 = sizes.iter().copied().map(u128::from).sum();
         let share = |size: u64| {
             u64::try_from(u128::from(size) * u128::from(used) / sampled.max(1)).unwrap_or(used)

@@ -1,69 +1,69 @@
 //! One pass over the commands that have arrived on a connection: each is answered locally or added to the batch.
 //!
-//! A read runs at once if the replica holds a lease, as a sole voter always does, and no earlier command waits. Consecutive reads of a shard share one
-//! view, whose lease is checked again before any of their replies may be sent. If it has ended, the front end rewinds to the
-//! first of them, and they are batched instead. No two views are held at once: each shard may have a writer that waits for the
-//! other's reader. A leader without a lease may [read early](crate::reads::early) instead.
+//! A read runs immediately if the replica holds a lease, as a sole voter always does, and no earlier command waits. Consecutive reads of a
+//! shard share one *view* (a read lock on its state), whose lease is checked again before any of their replies may be sent. If the lease
+//! has ended, the front end *rewinds* to the first of those reads, and they are batched instead. No two views are held at once: a waiting
+//! writer blocks new readers, so two threads could deadlock. A leader without a lease may [read early](crate::reads::early) instead.
 //!
-//! A read that meets a cold value ends the round. In the next one it begins a batch, which its shard answers when it has the values.
+//! A read that meets a cold value (one on disk) ends the round. In the next round it begins a batch, which its shard answers after fetching
+//! the values.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::{Db, Feature, Format, ShardId, SlotMap};
-use commands::blocking::Wait;
-use commands::cold_reads::{known_effort, read_ahead, try_read};
-use commands::import::{IMPORT, IMPORTED};
-use commands::messages::{Published, QUEUED};
-use commands::split::{self, Part, Route};
-use commands::transaction::{EXEC, WATCH};
-use commands::watch::Question;
-use commands::{
-    Command, Flags, Handler, Meter, ReadContext, Reply, SHORT_BYTES, Spec, hangs_on_clock,
+use base::{Db, Format, ShardId, SlotMap};
+use engine::blocking::Wait;
+use engine::cold_reads::{known_effort, read_ahead, try_read};
+use engine::import::{IMPORT, IMPORTED};
+use engine::messages::{Published, QUEUED};
+use engine::split::{self, Part, Route};
+use engine::transaction::{EXEC, WATCH};
+use engine::watch::Question;
+use engine::{
+    Command, Flags, Handler, Meter, ReadContext, Reply, SHORT_BYTES, Spec, depends_on_clock,
 };
-use commands::{Role, Traits, cross};
-use keyspace::{NoTouch, ShardState};
+use engine::{Role, cross};
+use keyspace::ShardState;
 use shard::Refusal;
 
-use crate::batch::Kind;
+use crate::batch::{Batch, COMMAND_BYTES, Kind, Pool, size_bytes};
 use crate::calls::Endpoint;
 use crate::cross::Client;
 use crate::host::META;
-use crate::idle_time::IdleTime;
 use crate::pubsub::Messages;
 use crate::reads::early::EarlyReads;
+use crate::reads::idle_time::IdleTime;
+use crate::reads::no_touch;
 use crate::refusals::{self, text};
-use crate::session::transaction::Transaction;
-use crate::{Batch, Freshness, LocalCall, Pool, Replicas, Session, View};
+use crate::replicas::{Freshness, Replicas, View};
+use crate::session::Session;
+use crate::session::transaction::{LocalCall, Transaction};
 
-/// The limit of one command or transaction, which must fit into one log entry: the largest value and its key.
-pub const COMMAND_BYTES: usize = (512 << 20) + (1 << 20);
 /// A batch of this size takes no further commands.
 const BATCH_BYTES: usize = 1 << 20;
 
-pub(crate) type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Reply<'k>;
+type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Reply<'k>;
 
 /// The result of passing a command to a round.
 #[derive(Debug)]
 pub enum Taken<'r> {
-    /// Its reply. It must not be sent before [`Round::rewind`] has returned `None`, nor while it [awaits a confirmation](Round::awaits_confirmation).
+    /// The command's reply. It must not be sent before [`Round::rewind`] has returned `None`, nor while the round [awaits a
+    /// confirmation](Round::awaits_confirmation).
     Reply(Reply<'r>),
-    /// Its reply comes from [`Session::complete`].
+    /// The command has joined the batch. Its reply comes from [`Session::complete`].
     Batched,
-    /// It was not taken. Stop here, and pass it again after a rewind or in the next round.
+    /// The command was not accepted. Stop here, and pass it again after a rewind or in the next round.
     Later,
 }
 
-/// See the module. `M` marks a position in the front end's input and output.
+/// The state of one pass over a connection's input. `M` marks a position in the front end's input and output.
 pub struct Round<'h, R: Replicas, M> {
-    pub(crate) replicas: &'h R,
+    replicas: &'h R,
     pool: &'h Pool,
-    pub(crate) slots: Rc<SlotMap>,
+    slots: Rc<SlotMap>,
     /// The number of shards that requests can go to; 0 until the node has joined a cluster.
     shards: u32,
-    /// There are several shards, and the format has transactions across them.
-    spans: bool,
-    pub(crate) batch: Box<Batch>,
+    batch: Box<Batch>,
     /// The batch takes no further commands.
     sealed: bool,
     /// The batch goes to the leader even after `READONLY`.
@@ -71,16 +71,17 @@ pub struct Round<'h, R: Replicas, M> {
     reading: Option<Reading<'h, R, M>>,
     rewind: Option<M>,
     may_read: bool,
-    /// A read has its reply.
+    /// At least one read was answered locally.
     has_read: bool,
     early: Option<&'h EarlyReads<'h>>,
-    /// The batch has a read-only script, and there is one shard.
+    /// The batch has a read-only script, and there is one shard. If the batch also writes, `finish` turns such scripts into logged writes:
+    /// as reads, they could delay the log entry indefinitely.
     has_read_script: bool,
-    /// Once the batch has a blocking command, the most commands that it takes in all.
+    /// Once the batch has a blocking command, this limits its total number of commands.
     commands_max: Option<usize>,
     /// The estimated cost of the local reads so far.
     effort: usize,
-    pub(crate) validate: fn(&View<'h, R>) -> bool,
+    validate: fn(&View<'h, R>) -> bool,
 }
 
 struct Reading<'h, R: Replicas + 'h, M> {
@@ -92,17 +93,16 @@ struct Reading<'h, R: Replicas + 'h, M> {
 }
 
 impl<'h, R: Replicas, M> Round<'h, R, M> {
-    /// `validate` checks the lease after reads: [`node::ReadView::still_valid`].
+    /// Starts a round. `validate` checks the lease after reads: [`node::ReadView::still_valid`].
     #[inline]
     pub fn new(replicas: &'h R, pool: &'h Pool, validate: fn(&View<'h, R>) -> bool) -> Self {
-        // The slot map is known before the shards are.
+        // A starting node has its slot map before it has any shards, so check for those separately.
         let (has_shards, slots) = (replicas.shards() > 0, replicas.slot_map());
         let shards = if has_shards { slots.shards() } else { 0 };
         Round {
             replicas,
             pool,
             shards,
-            spans: shards > 1 && replicas.format().has(Feature::CrossShard),
             batch: pool.take_batch(&slots),
             slots,
             sealed: false,
@@ -125,7 +125,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.early = Some(early);
     }
 
-    /// Whether its [early reads](EarlyReads::into_unconfirmed) must be confirmed before any reply is sent. It has no batch then.
+    /// Whether reads have run on a leader without a lease (*early reads*), so that a majority must confirm its term before any reply is
+    /// sent. There is no batch then.
     #[inline]
     pub fn awaits_confirmation(&self) -> bool {
         self.early.is_some_and(|it| self.has_read && it.has_begun())
@@ -143,25 +144,25 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         !self.batch.is_empty()
     }
 
-    /// Whether one of these may block. Pass only [data commands](Round::execute) and [messages](Round::publish) then: they may have to be
-    /// [taken back](crate::Replies::returned).
+    /// Whether a batched command may block. If so, pass only [data commands](Round::execute) and [messages](Round::publish) from now on,
+    /// because the commands behind one that blocks are [returned unexecuted](crate::Replies::returned), and must be passed again.
     #[inline]
     pub fn may_block(&self) -> bool {
         self.commands_max.is_some()
     }
 
-    /// Whether one of these may write.
+    /// Whether a batched command may write.
     pub fn has_writes(&self) -> bool {
         self.batch.may_write()
     }
 
-    /// Whether messages can go into the log with other commands.
+    /// Whether Pub/Sub messages can go into the log with other commands, which is so once the node has shards.
     pub fn logs_messages(&self) -> bool {
-        self.shards > 0 && self.replicas.format().has(Feature::OrderedMessages)
+        self.shards > 0
     }
 
-    /// Batches consecutive calls of PUBLISH, each of which gets a reply. The round must [log messages](Round::logs_messages) and have
-    /// [no view](Round::end_reading). Their receivers are counted through `calls`.
+    /// Batches consecutive calls of PUBLISH, each of which gets a reply. The round must [log messages](Round::logs_messages) and have [no
+    /// view](Round::end_reading). The messages' receivers are counted by asking the other nodes through `calls`.
     pub fn publish(&mut self, batch: &[u8], calls: Option<&Arc<Endpoint>>) {
         let messages = Messages::new(
             calls,
@@ -172,7 +173,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.batch.push_messages(messages);
     }
 
-    /// Shows the keyspace to `prefetch`, if all keys are in one and it can be read here.
+    /// Calls `prefetch` with the shard's state, if there is only one shard and it can be read locally.
     #[inline]
     pub fn peek(&self, session: &Session, prefetch: impl FnOnce(&ShardState)) {
         if self.shards != 1 {
@@ -197,8 +198,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
     }
 
-    /// Whether all earlier commands have their final replies. Only then may the front end run a command of its own that looks
-    /// at data or changes the session; otherwise that is [`Taken::Later`].
+    /// Whether all earlier commands have their final replies. Only then may the front end run a command of its own that reads data or
+    /// changes the session; otherwise it must treat the command as [`Taken::Later`].
     pub fn settle(&mut self) -> bool {
         self.batch.is_empty() && self.end_reading()
     }
@@ -220,14 +221,12 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if self.has_read_script {
             self.batch.log_read_scripts();
         }
-        let format = self.replicas.format();
-        let no_touch = session.no_touch && format.has(Feature::NoTouch);
         let client = Client {
             hang_up: session.hang_up.clone(),
             caller: session.caller.clone(),
-            no_touch,
+            no_touch: session.no_touch,
             stale: session.stale && !self.needs_leader,
-            format: Some(format),
+            format: Some(self.replicas.format()),
         };
         self.batch.seal(client, || self.replicas.random());
         session.has_new_writes |= self.batch.may_write();
@@ -265,7 +264,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return self.reply(refusal);
         }
         // A node of an older format could neither apply the command nor serve it as the leader.
-        if command.format() != Format::FIRST {
+        if command.format() > Format::OLDEST_SERVED {
             let Some(available) = command.in_format(self.replicas.format()) else {
                 session.abort();
                 return self.reply(refusals::needs_upgrade(
@@ -280,7 +279,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         {
             return taken;
         }
-        // The commands in a batch are not checked one by one.
+        // The commands inside an import batch are not checked individually.
         if (command.id == IMPORT.id || command.id == IMPORTED.id)
             && (session.transaction.is_some() || !session.access.is_unrestricted())
         {
@@ -295,7 +294,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
                     session.fence.raise_for(Refusal::ScriptBusy, 1);
                     Err(refusals::BUSY)
                 }
-                false => transaction.queue(command, args, self.confining()),
+                false => transaction.queue(command, args),
             };
             return self.queued(session, queued);
         }
@@ -313,24 +312,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let shard = match route {
             None => META,
             Some(Route::One(shard)) => shard,
-            Some(_) if self.spans && Wait::of(command, args).is_some() => {
+            Some(_) if Wait::of(command, args).is_some() => {
                 cross::first_shard(&command.spec, args, &self.slots)
             }
-            Some(_)
-                if command.spec.role == Role::Libraries
-                    && self.replicas.format().has(Feature::SharedLibraries) =>
-            {
+            Some(_) if command.spec.role == Role::Libraries => {
                 let spec = command.spec.subcommand(args[1]);
                 let changes = spec.is_some_and(|spec| spec.flags.contains(Flags::WRITE));
                 let alone = changes.then_some(Kind::Libraries);
                 return self.push(META, command, session.db, args, alone);
             }
-            Some(route) if self.spans => return self.across_shards(session, &route, command, args),
-            Some(Route::Walk(shard)) => return self.scatter_scan(session, shard, command, args),
-            Some(Route::Several(parts, gather)) => {
-                return self.scatter_parts(session, parts, gather, command, args);
-            }
-            Some(Route::Refused(refusal)) => return self.reply(refusal),
+            Some(route) => return self.across_shards(session, &route, command, args),
         };
         if command.spec.flags.contains(Flags::BLOCKING)
             && let Some(wait) = Wait::of(command, args)
@@ -363,9 +354,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             && !command.handler.is_write()
             && (cross::needs_all_slots(&command.spec) || cross::runs_script(&command.spec))
         {
-            self.batch.needs_all_slots |= self.replicas.format().has(Feature::CrossShard);
+            self.batch.needs_all_slots = true;
         }
-        // Writes save the call.
+        // Test for a write first, although `is_long_read` does so too: it saves that call on the hot path.
         let alone = !command.handler.is_write()
             && self.is_long_read(shard, command, session.db, args)
             && !self.admits_read_script(session, command);
@@ -382,17 +373,17 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         taken
     }
 
-    /// Whether a command joins the pipeline whatever its shards are. The pipeline finds them itself.
+    /// Whether the command goes to the batch's pipeline whichever shards it needs. Routing it here would be wasted, since the pipeline does
+    /// that itself.
     #[inline]
     fn is_routed_later(&self, command: &Command) -> bool {
         let spec = &command.spec;
-        self.spans
-            && spec.subcommands.is_empty()
+        spec.subcommands.is_empty()
             && !spec.flags.contains(Flags::BLOCKING)
             && (command.handler.is_write() || self.has_batch() && spec.flags.contains(Flags::FAST))
     }
 
-    /// Takes a command that may block. With commands before or behind it, it is tried at once in their batch.
+    /// Accepts a command that may block. If other commands precede or follow it, it is first tried without blocking in their batch.
     #[inline(never)]
     fn take_blocking(
         &mut self,
@@ -405,7 +396,6 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let joins = session.takes_back
             && session.blocking_window > 0
             && !session.stale
-            && self.replicas.format().has(Feature::SharedCommits)
             && size_bytes(args) <= BATCH_BYTES
             && wait.open_ends(args).is_empty()
             && matches!(
@@ -421,7 +411,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             self.add_behind_blocking(command, db, args);
             return Taken::Batched;
         }
-        // It stays an ordinary blocking command unless another one follows.
+        // `push` has sealed the batch. Reopen it: if another command follows, both go to a pipeline, and otherwise this one blocks as
+        // usual.
         let taken = self.push(shard, command, db, args, blocking);
         if matches!(taken, Taken::Batched) {
             (self.sealed, self.commands_max) = (false, Some(most));
@@ -429,18 +420,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         taken
     }
 
-    /// Whether a long read is a script that can join the batch. If so, notes that.
+    /// Whether a long read is a script that can join the batch. If so, records that the batch has one.
     #[cold]
     fn admits_read_script(&mut self, session: &Session, command: &Command) -> bool {
-        let admits = cross::runs_script(&command.spec)
-            && self.replicas.format().has(Feature::SharedCommits)
-            && !session.stale
-            && !session.no_touch;
+        let admits = cross::runs_script(&command.spec) && !session.stale && !session.no_touch;
         self.has_read_script |= admits && self.shards == 1;
         admits
     }
 
-    /// Takes a subcommand that the cluster's format lacks, or one that is about running scripts.
+    /// Handles `SCRIPT KILL`, `FUNCTION KILL` and `FUNCTION STATS`. `None` for any other call, and for a valid one that `MULTI` must queue.
     #[cold]
     fn take_subcommand(
         &mut self,
@@ -448,33 +436,20 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         command: &'static Command,
         args: &[&[u8]],
     ) -> Option<Taken<'static>> {
-        let format = self.replicas.format();
-        let refusal = match (
-            command.newer_subcommand(args),
-            Question::of(&command.spec, args),
-        ) {
-            (Some(called), _) if format.lacks(Feature::CommandOptions) => {
-                refusals::needs_upgrade(called, self.replicas.format())
-            }
-            (_, Some(Err(refusal))) => refusal,
-            (_, Some(Ok(Question::Kill { force: true, .. })))
-                if format.lacks(Feature::LongScripts) =>
-            {
-                text("ERR FORCE needs format 3; upgrade all nodes first")
-            }
-            (_, Some(Ok(question)))
-                if format.has(Feature::LongScripts) && session.transaction.is_none() =>
-            {
+        match Question::of(&command.spec, args)? {
+            Ok(_) if session.transaction.is_some() => None,
+            Ok(question) => {
                 let kind = Some(Kind::Question(question));
-                return Some(self.push(META, command, session.db, args, kind));
+                Some(self.push(META, command, session.db, args, kind))
             }
-            _ => return None,
-        };
-        session.abort();
-        Some(self.reply(refusal))
+            Err(refusal) => {
+                session.abort();
+                Some(self.reply(refusal))
+            }
+        }
     }
 
-    /// Takes a question about the uses of a key, unless this replica's own answer will do.
+    /// Handles `OBJECT IDLETIME` and `OBJECT FREQ`, unless the local replica's own answer suffices.
     #[inline]
     fn take_usage(
         &mut self,
@@ -487,7 +462,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             return IdleTime::is_asked(command, args)
                 .then(|| self.idle_time(shard, command, session.db, args));
         }
-        // `redis-cli --hotkeys` sends READONLY.
+        // On a `READONLY` connection, as `redis-cli --hotkeys` opens, send `OBJECT FREQ` to the leader anyway, since that counts the
+        // accesses.
         (command.spec.called(args)?.role == Role::Frequency && self.replicas.has_leader(shard))
             .then(|| {
                 let taken = self.push(shard, command, session.db, args, Some(Kind::Plain));
@@ -505,7 +481,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
     ) -> Taken<'static> {
         let taken = self.push(shard, command, db, args, Some(Kind::Plain));
-        if matches!(taken, Taken::Batched) && self.replicas.format().has(Feature::NoTouch) {
+        if matches!(taken, Taken::Batched) {
             let call = IdleTime::new(self.replicas, shard, db, args[2]);
             self.batch.idle_time = Some(Box::new(call));
         }
@@ -517,15 +493,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if session.transaction.is_some() {
             return self.reply(text("ERR MULTI calls can not be nested"));
         }
-        // A rewind would queue commands twice.
+        // Finish the local reads first. A later rewind to one of them would queue this transaction's commands twice.
         if !self.end_reading() {
             return Taken::Later;
         }
-        session.transaction = Some(Transaction::new(session.db, &session.watch));
+        session.transaction = Some(Transaction::new(session.db));
         self.reply(Reply::Ok)
     }
 
-    /// Queues a command of the front end, which may select a database for the commands behind it.
+    /// Queues a command that the front end runs itself. If it is a SELECT, `selects` is the database for the commands after it.
     ///
     /// # Panics
     /// Outside MULTI.
@@ -536,20 +512,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
         selects: Option<Db>,
     ) -> Taken<'static> {
-        // Its place in the transaction is logged even if it fails.
-        if spec.role == Role::SearchIndex && self.replicas.format().lacks(Feature::Search) {
-            let refusal = refusals::needs_upgrade(spec, self.replicas.format());
-            return self.queued(session, Err(refusal));
-        }
         let transaction = session.transaction.as_mut().expect("MULTI is open");
         transaction.db = selects.unwrap_or(transaction.db);
         let queued = transaction.queue_local(spec, args, self.logs_messages());
         self.queued(session, queued)
     }
 
-    /// `EXEC`. Unless it is refused, also returns the front end's commands. The front end runs them if the reply is an array,
-    /// and inserts their replies; if there are any, the transaction is alone in its batch. The receivers of its messages are
-    /// counted through `calls`.
+    /// `EXEC`. Unless it is refused, this also returns the queued commands that the front end runs itself. The front end runs them if the
+    /// reply is an array, and inserts their replies. If there are any, the transaction is alone in its batch. The receivers of its Pub/Sub
+    /// messages are counted through `calls`.
     pub fn exec(
         &mut self,
         session: &mut Session,
@@ -558,14 +529,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         let Some(mut transaction) = session.transaction.take() else {
             return (self.reply(text("ERR EXEC without MULTI")), None);
         };
-        let (shard, alone) = (
-            transaction.shard.unwrap_or(META),
-            transaction.calls.len() > transaction.messages,
-        );
-        if alone && self.has_batch()
-            || session.watch.is_pending()
-            || self.batch.holds_back(Some(shard))
-        {
+        let alone = transaction.calls.len() > transaction.messages;
+        if alone && self.has_batch() || session.watch.is_pending() {
             session.transaction = Some(transaction);
             return (Taken::Later, None);
         }
@@ -602,7 +567,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         }
         self.sealed = alone;
         let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
-        self.add(shard, &EXEC, session.db, &args);
+        self.add(META, &EXEC, session.db, &args);
         if let Some(messages) = messages {
             self.batch.push_messages(messages);
             transaction.calls.retain(|call| !call.is_logged);
@@ -615,21 +580,20 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if session.transaction.is_some() {
             return self.reply(text("ERR WATCH inside MULTI is not allowed"));
         }
-        let is_alone = session.stale || self.replicas.format().lacks(Feature::SharedCommits);
+        let is_alone = session.stale;
         if !self.end_reading() || is_alone && self.has_batch() {
             return Taken::Later;
         }
         if let Some(refusal) = self.refusal(session, false) {
             return self.reply(refusal);
         }
-        let shard = match session.watch.check(args, self.confining()) {
-            Ok(shard) => shard,
-            Err(refusal) => return self.reply(refusal),
-        };
+        if let Err(refusal) = session.watch.check(args) {
+            return self.reply(refusal);
+        }
         let position = self.batch.commands();
-        session.watch.begin(position, shard, session.db, &args[1..]);
+        session.watch.begin(position, session.db, &args[1..]);
         self.push(
-            shard,
+            META,
             &WATCH,
             session.db,
             args,
@@ -648,7 +612,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.reply(queued.err().unwrap_or(Reply::Queued))
     }
 
-    /// Whether it is a read that will not keep the refusals behind the fence waiting.
+    /// Whether the command may run although the session's fence is raised, refusing the rest of a pipeline. Only a read whose shards have
+    /// leaders may, since it cannot delay the refusals that the front end is holding back.
     #[cold]
     fn passes_fence(&self, command: &'static Command, args: &[&[u8]]) -> bool {
         self.shards > 0
@@ -676,7 +641,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         })
     }
 
-    /// Adds a command for one shard to the batch; with `alone`, to a batch of its own.
+    /// Adds a command for one shard to the batch. If `alone` is given, the command must be the only one in a batch of that kind.
     #[inline(always)]
     fn push(
         &mut self,
@@ -686,7 +651,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
         alone: Option<Kind>,
     ) -> Taken<'static> {
-        self.admit(Some(shard), args, alone).unwrap_or_else(|| {
+        self.admit(args, alone).unwrap_or_else(|| {
             self.add(shard, command, db, args);
             Taken::Batched
         })
@@ -699,10 +664,8 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             self.add_behind_blocking(command, db, args);
         } else if self.shards <= 1 || self.batch.kind != Kind::Plain {
             self.batch.push(shard, command, db, args, self.pool);
-        } else if self.spans {
-            self.batch.push_in_order(command, db, args);
         } else {
-            self.scatter_one(shard, command, db, args);
+            self.batch.push_in_order(command, db, args);
         }
     }
 
@@ -715,12 +678,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             .is_some_and(|most| self.batch.commands() >= most);
     }
 
-    /// The slot map, if the keys of MULTI and WATCH must be in one of its shards, as in format 1.
-    fn confining(&self) -> Option<&SlotMap> {
-        (self.shards > 1 && !self.spans).then_some(&self.slots)
-    }
-
-    /// A command that is not for a single shard.
+    /// Batches a command that spans several shards.
     fn across_shards(
         &mut self,
         session: &Session,
@@ -744,23 +702,15 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         )
     }
 
-    /// `None` if a command for this shard, or for several, joins the batch.
+    /// Checks whether a command can join the batch. Returns `None` if so, and otherwise its outcome.
     #[inline(always)]
-    pub(crate) fn admit(
-        &mut self,
-        shard: Option<ShardId>,
-        args: &[&[u8]],
-        alone: Option<Kind>,
-    ) -> Option<Taken<'static>> {
-        if !self.end_reading()
-            || self.batch.holds_back(shard)
-            || alone.is_some() && self.has_batch()
-        {
+    fn admit(&mut self, args: &[&[u8]], alone: Option<Kind>) -> Option<Taken<'static>> {
+        if !self.end_reading() || alone.is_some() && self.has_batch() {
             return Some(Taken::Later);
         }
         let bytes = size_bytes(args);
         if bytes > BATCH_BYTES {
-            // It might be sent in vain.
+            // Behind a command that may block, a large command could be sent to the shard in vain, so leave it for the next round.
             if self.may_block() {
                 return Some(Taken::Later);
             }
@@ -775,15 +725,10 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         None
     }
 
-    /// Such a read goes alone: batched with a write, it would run while that is applied and hold up the shard.
+    /// Whether a read is slow enough to need a batch of its own. Batched with a write, it would run while that entry is applied, and stall
+    /// the shard.
     #[inline]
-    pub(crate) fn is_long_read(
-        &self,
-        shard: ShardId,
-        command: &Command,
-        db: Db,
-        args: &[&[u8]],
-    ) -> bool {
+    fn is_long_read(&self, shard: ShardId, command: &Command, db: Db, args: &[&[u8]]) -> bool {
         if command.handler.is_write() || command.spec.flags.contains(Flags::FAST) {
             return false;
         }
@@ -796,7 +741,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
 
     /// The command's handler, if it is a read that need not wait for earlier commands.
     #[inline]
-    pub(crate) fn local_read(&self, command: &Command) -> Option<Read> {
+    fn local_read(&self, command: &Command) -> Option<Read> {
         match command.handler {
             Handler::Read(read) if self.may_read && self.batch.is_empty() => Some(read),
             _ => None,
@@ -804,7 +749,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 
     #[inline]
-    pub(crate) fn view(&self, session: &Session, shard: ShardId) -> Option<View<'h, R>> {
+    fn view(&self, session: &Session, shard: ShardId) -> Option<View<'h, R>> {
         let freshness = if session.stale {
             Freshness::Stale
         } else {
@@ -853,7 +798,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
     }
 
     #[inline]
-    pub(crate) fn context<'m>(
+    fn context<'m>(
         &self,
         session: &Session,
         view: &View<'h, R>,
@@ -868,7 +813,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         self.close_view() && !self.awaits_confirmation()
     }
 
-    /// Returns false while a rewind is due.
+    /// Closes the view and checks its lease. Returns false while a rewind is due.
     #[inline]
     fn close_view(&mut self) -> bool {
         if let Some(reading) = self.reading.take()
@@ -891,7 +836,8 @@ fn read_tiered<'k>(
     context: ReadContext,
     (has_read, has_missed): (&mut bool, &mut bool),
 ) -> Taken<'k> {
-    // If the last read of a list or stream calls for read-ahead, this one goes to the shard, which starts that.
+    // If this read continues a sequential pass over a list or stream, the next values should be fetched ahead. Only the shard can start
+    // that, so treat the read as a miss.
     if (command.spec.flags.contains(Flags::FAST)
         || read_ahead(command, args, state, context.db).is_empty())
         && let Ok(reply) = try_read(state, (command, context.db, args), || {
@@ -905,10 +851,10 @@ fn read_tiered<'k>(
     Taken::Later
 }
 
-/// Adds the cost of a read. `None` if the total is too much for the connection's thread, if a key is locked or has moved, or if only a log
-/// entry can decide whether one has expired.
+/// Adds the estimated cost of a read to `before`. Returns `None` if the read cannot run here: the total is too much for the connection's
+/// thread, a key is locked or has moved, or only a log entry can decide whether a key has expired.
 #[inline(always)]
-pub(crate) fn add_effort(
+fn add_effort(
     before: usize,
     session: &Session,
     command: &Command,
@@ -916,21 +862,11 @@ pub(crate) fn add_effort(
     keyspace: &ShardState,
     context: ReadContext,
 ) -> Option<usize> {
-    if !session.stale && hangs_on_clock(command, args, keyspace, context.db, context.now)
+    if !session.stale && depends_on_clock(command, args, keyspace, context.db, context.now)
         || cross::halts_local_read(keyspace, command, args, session.stale)
     {
         return None;
     }
     let total = before.checked_add(known_effort(command, args, keyspace, context.db)?)?;
     (total <= SHORT_BYTES).then_some(total)
-}
-
-#[inline]
-pub(crate) fn no_touch(is_on: bool, command: &Command) -> Option<NoTouch> {
-    (is_on && !command.spec.has(Traits::TOUCHES)).then(NoTouch::begin)
-}
-
-#[inline]
-pub(crate) fn size_bytes(args: &[&[u8]]) -> usize {
-    args.iter().map(|arg| arg.len()).sum()
 }

@@ -3,13 +3,15 @@
 //! - `definitions` changes indexes and aliases, which are settings.
 //! - `defaults` applies the `search-*` settings to a call.
 //! - `rounds` reads an index on all shards at one moment.
-//! - `memory` reserves what the hits and their copies take.
+//! - `merged` combines the hits of the shards.
+//! - `memory` reserves memory for the hits and their copies.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
 //! - `documents` reads and deletes documents by key, and `profile` times a search.
-//! - `queued` runs them in `MULTI`.
-//! - `replies` and `description` give the replies their shapes.
+//! - `queued` runs `FT` commands in `MULTI`.
+//! - `replies` and `description` build the replies.
 //!
-//! A call starts with the definitions that its node knows. Each shard confirms the one that it uses, and shard 0 has the last word.
+//! A call starts with the index definitions that its node knows, which may be outdated. Each shard checks that it has the same definition.
+//! After a mismatch, the call fetches the current definitions from shard 0, and starts again.
 
 mod aggregation;
 mod defaults;
@@ -17,6 +19,7 @@ mod definitions;
 mod description;
 mod documents;
 mod memory;
+mod merged;
 mod profile;
 mod queued;
 mod replies;
@@ -24,12 +27,11 @@ mod rounds;
 
 use std::sync::Arc;
 
-use base::Rng;
-use commands::Reply;
-use commands::searching::{Call, DEFINITIONS};
+use base::{Feature, Rng};
+use engine::Reply;
+use engine::searching::{Call, DEFINITIONS};
 use keyspace::Settings;
 use keyspace::indexes::definitions as stored;
-use search::index::Found;
 use search::query::QueryOptions;
 use search::schema::Schema;
 use shard::Refusal;
@@ -37,10 +39,12 @@ use shard::Refusal;
 pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
 pub use memory::Memory;
-pub use queued::{Prepared, Waiting, refusal_to_queue, unprepared};
+pub use queued::{Prepared, Waiting};
 
+use self::merged::Merged;
+use crate::cross::TransactionHost;
 use crate::host::{META, call};
-use crate::{Host, refusals};
+use crate::refusals;
 
 const UNKNOWN_INDEX: Reply<'static> = refusals::text("Unknown index name");
 /// How often a call starts again because its index was redefined.
@@ -49,9 +53,13 @@ const REDEFINITIONS_MAX: u32 = 100;
 /// The settings of shard 0, which has the current definitions.
 ///
 /// # Errors
-/// The reply of a shard that cannot serve.
-pub async fn current_definitions(host: &impl Host) -> Result<Settings, Reply<'static>> {
-    match call(host, META, &DEFINITIONS, &[]).await {
+/// The error reply, if shard 0 is unavailable.
+pub async fn current_definitions(host: &impl TransactionHost) -> Result<Settings, Reply<'static>> {
+    settings_of(call(host, META, &DEFINITIONS, &[]).await)
+}
+
+fn settings_of(reply: Reply<'static>) -> Result<Settings, Reply<'static>> {
+    match reply {
         Reply::Bulk(encoded) => {
             Settings::decode(&encoded).map_err(|error| Reply::error(format_args!("ERR {error}")))
         }
@@ -83,26 +91,27 @@ pub enum Verb {
     Del,
 }
 
-/// A client's call. Its arity is checked, and the cluster's format has [`base::Feature::Search`].
+/// Runs one `FT` call of a client. The call's arity must have been checked.
 pub struct Searcher<'s, H> {
-    /// Its node.
+    /// The client's node.
     pub host: &'s H,
-    /// The settings as that knows them.
+    /// The settings as this node knows them.
     pub known: Arc<Settings>,
-    /// Whether the client's user may use the command on all keys with these prefixes: read them, or with `true` also delete them.
+    /// Whether the client's user may use the command on all keys with these prefixes. The flag is true if the command also deletes them.
     pub may_use: &'s dyn Fn(&[Vec<u8>], bool) -> bool,
     /// Whether the client speaks RESP3, in which replies have other shapes.
     pub is_resp3: bool,
-    /// For ids and nonces.
+    /// Generates ids and nonces.
     pub rng: Rng,
-    /// It starts empty.
+    /// The call's memory reservation, initially empty.
     pub memory: Memory,
 }
 
 /// Why a call has no result.
 enum Stop {
     Reply(Reply<'static>),
-    /// The known definitions may be outdated. If they are not, this is the reply.
+    /// An error that may be due to outdated index definitions. The call fetches the current ones, and returns the error only if they are
+    /// the same.
     Unless(Reply<'static>),
 }
 
@@ -127,10 +136,11 @@ struct Target {
     schema: Schema,
 }
 
-impl<H: Host> Searcher<'_, H> {
+impl<H: TransactionHost> Searcher<'_, H> {
     /// Runs the call. `args[0]` is its name.
     pub async fn run(mut self, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
-        // No shard confirms what these rely on.
+        // The commands listed here ask the shards, which notice an outdated definition. All others must fetch the current definitions
+        // first.
         let needs_refresh = !matches!(
             verb,
             Verb::Search
@@ -146,7 +156,7 @@ impl<H: Host> Searcher<'_, H> {
         reply
     }
 
-    /// Repeats an attempt until it has had the current definitions.
+    /// Repeats an attempt until it has run with the current definitions.
     async fn with_definitions<T>(
         &mut self,
         mut needs_refresh: bool,
@@ -171,9 +181,14 @@ impl<H: Host> Searcher<'_, H> {
         ))
     }
 
-    /// Takes the settings of shard 0. Returns whether they are others than the known ones.
+    /// Fetches the settings of shard 0. Returns whether they differ from the known ones.
     async fn refresh(&mut self) -> Result<bool, Reply<'static>> {
-        let settings = current_definitions(self.host).await?;
+        let version = self.known.version().to_string();
+        let args = (self.host.has_feature(Feature::ManyIndexes)).then_some(version.as_bytes());
+        let settings = match call(self.host, META, &DEFINITIONS, args.as_slice()).await {
+            Reply::Ok => return Ok(false),
+            reply => settings_of(reply)?,
+        };
         let is_new = settings.version() != self.known.version();
         self.known = Arc::new(settings);
         Ok(is_new)
@@ -202,8 +217,8 @@ impl<H: Host> Searcher<'_, H> {
                 let target = self.target(args[1])?;
                 let defaults = Defaults::of(&self.known);
                 let (call, args) = defaults.parse(args, &target.schema)?;
-                let found = self.find(&target, &call, &args).await?;
-                self.reply(&target, &call, found).await
+                let merged = self.find(&target, &call, &args).await?;
+                self.reply(&target, &call, merged).await
             }
             Verb::Explain | Verb::ExplainCli => {
                 let (target, dialect) = (self.target(args[1])?, Defaults::of(&self.known).dialect);
@@ -221,12 +236,13 @@ impl<H: Host> Searcher<'_, H> {
         }
     }
 
-    async fn reply(&mut self, target: &Target, call: &Call, found: Found) -> Outcome {
+    async fn reply(&mut self, target: &Target, call: &Call, merged: Merged) -> Outcome {
         match call {
-            Call::Search(search) => Ok(replies::search(search, found, self.is_resp3)),
-            Call::Aggregate(it) => self.aggregate(target, (it, call), found).await,
+            Call::Search(search) => Ok(replies::search(search, merged.found, self.is_resp3)),
+            Call::Aggregate(it) => self.aggregate(target, (it, call), merged).await,
             Call::Tags(_) => Ok(Reply::Set(
-                found
+                merged
+                    .found
                     .hits
                     .into_iter()
                     .map(|it| replies::bulk(it.key))
@@ -255,7 +271,7 @@ impl<H: Host> Searcher<'_, H> {
     }
 }
 
-/// The other options of `FT.SEARCH` do not change what a query means, so they are passed over.
+/// Explains a query. The other options of `FT.SEARCH` do not change its meaning, so they are skipped.
 fn explain(
     schema: &Schema,
     dialect: u8,

@@ -3,7 +3,6 @@
 //!
 //! Every node accepts writes, so nodes need not agree: a wrong answer costs time, never data.
 
-mod announcement;
 mod referrals;
 #[cfg(test)]
 mod tests;
@@ -14,36 +13,38 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use base::NodeId;
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
-use crate::cluster::Roles;
-use crate::{Batch, refusals};
+use crate::announcement::Roles;
+use crate::batch::Batch;
+use crate::refusals;
 
-pub use announcement::{Announcement, Endpoints, Health, Transport};
+pub use crate::announcement::{Announcement, Endpoints, Health, Transport};
 pub use referrals::Referrals;
 
-/// A master that is not the leader is published only after this many election timeouts, so that a failover is one switch.
+/// If the node to name as master is not the leader of shard 0, the switch is published only after this many election timeouts. An election
+/// usually ends by then, so that clients see one switch per failover.
 const SETTLE_ELECTIONS: u32 = 4;
 
-/// What a node sees of its cluster.
+/// A node's current observations of its cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
-    /// It has loaded its data and is not stopping.
+    /// The node has loaded its data and is not stopping.
     pub is_running: bool,
-    /// See [`node::Slowness::is_sick`].
+    /// The node is too slow to serve. See [`node::Slowness::is_sick`].
     pub is_sick: bool,
-    /// It reaches a quorum of every shard. An ordinary election does not change this.
+    /// The node reaches a quorum of every shard. An ordinary election does not change this.
     pub has_quorum: bool,
     /// The leader of each shard, where known.
     pub leaders: Vec<Option<NodeId>>,
-    /// Itself and the nodes that it is connected to.
+    /// This node and the nodes that it is connected to.
     pub reachable: BTreeSet<NodeId>,
     /// The number of nodes in the cluster map.
     pub members: usize,
 }
 
-/// One node's knowledge. Times are monotonic.
+/// One node's state for Sentinel discovery. Times are monotonic.
 pub struct Discovery {
     own: NodeId,
     election: Duration,
@@ -53,7 +54,7 @@ pub struct Discovery {
     down_since: Option<Duration>,
     is_running: bool,
     reaches_majority: bool,
-    /// By [`Transport`].
+    /// The last published master, indexed by [`Transport`].
     published: [Published; 2],
 }
 
@@ -61,12 +62,13 @@ pub struct Discovery {
 struct Published {
     master: Option<Announcement>,
     outdated_since: Option<Duration>,
-    /// The nodes that clients were sent to, until their loss is published. Jedis leaves a node only for that event.
+    /// The nodes that clients were given as master. Each stays here until its loss is published as a `+switch-master`, because Jedis leaves
+    /// a node only on that event.
     named: BTreeMap<NodeId, Announcement>,
 }
 
 impl Discovery {
-    /// A node that does not serve yet.
+    /// Creates the state of a node that does not serve yet.
     pub fn new(
         node: NodeId,
         run_id: String,
@@ -93,7 +95,7 @@ impl Discovery {
         }
     }
 
-    /// This node.
+    /// This node's announcement.
     pub fn own(&self) -> &Announcement {
         &self.nodes[&self.own]
     }
@@ -114,7 +116,8 @@ impl Discovery {
         }
     }
 
-    /// A client is being given that node as the master. It may be lost before the next [`Discovery::take_switch`].
+    /// Records that a client is being given `node` as the master. This must be recorded now, since that node may be lost before the next
+    /// [`Discovery::take_switch`].
     pub fn note_named(&mut self, node: NodeId) {
         let Some(named) = self.nodes.get_mut(&node) else {
             return;
@@ -129,7 +132,8 @@ impl Discovery {
         }
     }
 
-    /// Sets what this node announces for the cluster port.
+    /// Sets what this node announces about its replicas: the term of each, and whether it leads. Nodes derive the topology that they show
+    /// on the cluster port from these announcements.
     pub fn set_roles(&mut self, roles: Roles) {
         self.nodes
             .entry(self.own)
@@ -187,13 +191,13 @@ impl Discovery {
             .is_some_and(|since| now >= since + self.election)
     }
 
-    /// Whether a lookup that finds no master ends the connection. Predis asks its next Sentinel only then, and never returns, so
-    /// a node keeps it through a short outage, and through one that most nodes share.
-    pub fn turns_lookups_away(&self, now: Duration) -> bool {
+    /// Whether a lookup that finds no master should close the connection. Predis tries its next Sentinel only after such a close, and never
+    /// comes back. So a node keeps the connection open during a short outage, and during one that affects most nodes.
+    pub fn closes_on_failed_lookup(&self, now: Duration) -> bool {
         !self.is_running || self.is_cut_off(now) && !self.reaches_majority
     }
 
-    /// The master, if this node was listed as its replica to a client on `host`.
+    /// If a client on `host` was recently told that this node is a replica, returns the master that this node should claim to follow.
     pub fn listed_under(
         &self,
         referrals: &Referrals,
@@ -205,7 +209,7 @@ impl Discovery {
             .filter(|it| it.node != self.own && referrals.expects_replica(host, now))
     }
 
-    /// The node to name: among the healthiest, the leader of shard 0, else the last published master, else the lowest id.
+    /// The node to name as master: among the healthiest, the leader of shard 0, else the last published master, else the lowest id.
     pub fn master(&self, transport: Transport) -> Option<&Announcement> {
         let last = self.published[transport as usize]
             .master
@@ -223,7 +227,8 @@ impl Discovery {
             })
     }
 
-    /// The old and the new master, once for each switch, and once for the loss of any other node that was named.
+    /// The next `+switch-master` to publish, if any, as the old and the new master. There is one for each change of master, and one for the
+    /// loss of any other node that was given to clients as master.
     pub fn take_switch(
         &mut self,
         now: Duration,
@@ -258,8 +263,9 @@ impl Discovery {
     }
 }
 
-/// Whether a cut-off node may close the connection instead of answering a batch that arrived alone. An error would stop a Celery
-/// worker, and resending a blocking command that had no effect is safe.
+/// Whether a node that is cut off from the cluster may close the connection instead of answering a batch that has no earlier commands in
+/// its pipeline. That holds for a refused blocking command: an error would stop a Celery worker, while resending the command is safe, as it
+/// had no effect.
 pub fn may_go_unanswered(batch: &mut Batch) -> bool {
     batch.blocks().is_some()
         && (batch.refusal() == Some(Refusal::Unreachable)

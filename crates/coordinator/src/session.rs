@@ -1,17 +1,21 @@
-//! The state of one connection that outlives a round.
+//! The state of one connection that outlives a *round*, one pass over the commands that have arrived.
 
 pub(crate) mod fence;
+pub(crate) mod half_closed;
+mod searches;
 pub(crate) mod transaction;
 
 use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 
 use base::{Db, ShardId};
-use commands::{Reply, Spec};
+use engine::{Reply, Spec};
 use shard::{Caller, HangUp};
 
 use crate::acl::{Access, Users};
-use crate::session::transaction::{Transaction, Watch};
-use crate::{Batch, Fence, Pool};
+use crate::batch::{Batch, Pool};
+use crate::session::fence::Fence;
+use crate::session::transaction::{LocalCall, Transaction, Watch};
 
 const BLOCKING_WINDOW_MAX: usize = 4096;
 
@@ -19,30 +23,36 @@ const BLOCKING_WINDOW_MAX: usize = 4096;
 pub struct Session {
     /// The selected database.
     pub db: Db,
-    /// It has sent `READONLY`.
+    /// The client has sent `READONLY`.
     pub read_only: bool,
-    /// Any replica may serve reads: it is `read_only`, and the settings allow that.
+    /// Any replica may serve reads: the session is `read_only`, and the settings allow stale reads.
     pub stale: bool,
     /// Reads do not count as uses of their keys (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
-    /// The shards written to, for `WAIT`; empty while there is only one.
+    /// The shards that the client has written to, for `WAIT`. It stays empty while the cluster has only one shard.
     pub written: BTreeSet<ShardId>,
-    /// It may have written since `INFO` last waited for the replicas.
+    /// The client may have written since its last `INFO` that shows the effects of writes. The next such `INFO` then waits until this
+    /// node's followers have applied those writes.
     pub has_new_writes: bool,
     /// The user and their permissions.
     pub access: Access,
     /// Raised while the rest of a pipeline is refused.
     pub fence: Fence,
-    /// The front end sets it when the client closes the connection, also while a batch is in flight.
+    /// Set by the front end when the client closes the connection, even while a batch is in flight.
     pub hang_up: HangUp,
-    /// What the front end wants to learn about the commands while they run.
+    /// Keeps the client's entry in [`HalfClosed`](half_closed::HalfClosed) alive.
+    half_closed: OnceLock<Arc<u64>>,
+    /// The client's properties that accompany its commands to the shards, such as its `CLIENT TRACKING` options and the observer of its
+    /// scripts' calls.
     pub caller: Caller,
-    /// The front end sets it before a blocking command if it can [take commands back](Replies::returned).
+    /// Set by the front end before it passes a blocking command, if it is able to parse [returned commands](Replies::returned) again. Only
+    /// then may the command share a batch with later ones.
     pub takes_back: bool,
-    /// The most commands that a batch has from its first blocking command on. All of them are sent in vain if that must wait, so it
-    /// follows their success. With 0, the next blocking command goes alone.
+    /// The most commands that a batch takes from its first blocking command on. If that command must wait, the later ones were sent for
+    /// nothing. So the limit grows while blocking commands find data, and drops to 0 when one must wait. With 0, the next blocking command
+    /// goes alone.
     pub(crate) blocking_window: usize,
-    /// The next read has met a cold value, and is to be batched.
+    /// The next read has already missed a value that is on disk, so it goes to the batch instead of being tried locally again.
     pub(crate) has_missed: bool,
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) watch: Watch,
@@ -61,6 +71,7 @@ impl Session {
             access: Access::new(users),
             fence: Fence::default(),
             hang_up: HangUp::default(),
+            half_closed: OnceLock::new(),
             caller: Caller::default(),
             takes_back: false,
             blocking_window: BLOCKING_WINDOW_MAX,
@@ -72,7 +83,7 @@ impl Session {
 
     /// Visits the watched keys, and those of the commands that are queued since MULTI.
     pub fn for_each_key_of_exec(&self, mut visit: impl FnMut(&[u8])) {
-        commands::transaction::watched(self.watch.keys.bytes()).for_each(|(_, _, key)| visit(key));
+        engine::transaction::watched(self.watch.keys.bytes()).for_each(|(_, _, key)| visit(key));
         self.transaction
             .iter()
             .for_each(|it| it.for_each_key(&mut visit));
@@ -92,14 +103,15 @@ impl Session {
         self.transaction.as_ref().map(|transaction| transaction.len)
     }
 
-    /// The queued commands of the front end.
+    /// The commands queued since `MULTI` that the front end runs itself, rather than a shard.
     #[inline]
-    pub fn queued_calls(&self) -> &[crate::LocalCall] {
+    pub fn queued_calls(&self) -> &[LocalCall] {
         self.transaction.as_ref().map_or(&[], |it| &it.calls)
     }
 
-    /// The same, to [prepare](crate::searching::unprepared) them.
-    pub fn queued_calls_mut(&mut self) -> &mut [crate::LocalCall] {
+    /// Like `queued_calls`, but mutable: before `EXEC`, the front end stores in each `FT` call the result of running it early, or of
+    /// registering it at the shards.
+    pub fn queued_calls_mut(&mut self) -> &mut [LocalCall] {
         self.transaction
             .as_mut()
             .map_or(&mut [], |it| &mut it.calls)
@@ -137,7 +149,7 @@ impl Session {
         self.watch.is_pending()
     }
 
-    /// A command was refused. If a transaction is open, its `EXEC` will fail.
+    /// Marks the open transaction, if any, after a refused command. Its `EXEC` will fail.
     pub fn abort(&mut self) {
         if let Some(transaction) = &mut self.transaction {
             transaction.aborted = true;
@@ -155,7 +167,7 @@ impl Session {
         self.watch = Watch::default();
     }
 
-    /// Takes note of the outcome of a submitted batch.
+    /// Updates the session from the outcome of a submitted batch.
     #[inline(always)]
     pub fn complete(&mut self, mut batch: Box<Batch>) -> Replies {
         let returned = match batch.has_blocking() {
@@ -177,7 +189,7 @@ impl Session {
         Replies { batch, returned }
     }
 
-    /// Returns the number of commands that the batch gives back.
+    /// Adapts the blocking window, and returns the number of commands that the batch has not run.
     #[cold]
     fn note_blocking(&mut self, batch: &mut Batch) -> usize {
         let returned = batch.give_back();
@@ -193,15 +205,16 @@ impl Session {
 #[must_use]
 pub struct Replies {
     batch: Box<Batch>,
-    /// So many of its last commands have not run and get no reply, because the first of them must block. Pass them to the next round.
+    /// The number of trailing commands that have not run and get no reply, because the first of them must block. Pass them to the next
+    /// round.
     pub returned: usize,
 }
 
 impl Replies {
-    /// Yields them in order. `None`, before format 3, means that they grew too large: all writes took effect, and the connection
-    /// must be closed. Each is dropped afterwards, so `visit` may take it apart.
+    /// Yields the replies in order. `None` means that a leader in a format before 3 has dropped the remaining replies for their size: all
+    /// writes took effect, and the connection must be closed. Each reply is dropped after `visit`, which may therefore move data out of it.
     ///
-    /// If a batch has paused because of the size of its replies, returns its other commands. Submit them once the replies are sent.
+    /// If the batch has paused because of the size of its replies, returns its remaining commands. Submit them once the replies are sent.
     pub fn for_each(
         mut self,
         pool: &Pool,

@@ -9,15 +9,15 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, Db, Format, NodeId, ShardId, SlotMap, Timestamp};
-use commands::{Meter, Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::idle_time;
 use coordinator::message::Message;
 use coordinator::read_index::{self, ReadHost, ReadIndexes};
 use coordinator::{
     Batch, Batcher, EarlyReads, Freshness, Host, Pool, Preview, Replicas, Round, Session, Taken,
-    Timers, Unconfirmed, View,
+    Timers, TransactionHost, Unconfirmed, View,
 };
+use engine::{Meter, Reply, WriteContext, apply};
 use keyspace::tier::{self, testing::MemoryStore};
 use keyspace::{LogPosition, Settings, ShardState};
 use node::Lease;
@@ -49,7 +49,7 @@ struct Cluster {
     batcher: Batcher,
     /// The outcome of each request to a leader.
     outcome: RefCell<Result<Vec<Reply<'static>>, Refusal>>,
-    /// What each node has published, for both shards.
+    /// The lease and term report of each node, for both shards.
     nodes: Vec<Lease>,
     leads: bool,
     /// These nodes do not answer.
@@ -72,7 +72,7 @@ fn run(keyspace: &RefCell<ShardState>, call: &str) {
     let (keyspace, args) = (&mut *keyspace.borrow_mut(), words(call));
     let (db, stamp) = (Db::default(), Timestamp::from_millis(START));
     keyspace.set_stamp(stamp);
-    let command = commands::by_name(args[0]).unwrap();
+    let command = engine::by_name(args[0]).unwrap();
     apply(
         keyspace,
         command,
@@ -105,7 +105,7 @@ fn finish<T>(future: impl Future<Output = T>) -> T {
     (0..100).find_map(ready).unwrap()
 }
 
-/// Pending so many times.
+/// A future that stays pending for this many polls.
 async fn polls(mut left: u32) {
     poll_fn(|_| match left.checked_sub(1) {
         Some(fewer) => {
@@ -180,7 +180,7 @@ impl Cluster {
         let mut session = Session::new(&USERS);
         let mut round: Round<'_, _, ()> = Round::new(self, pool, |_| true);
         for args in calls.iter().map(|call| words(call)) {
-            let taken = round.execute(&mut session, commands::by_name(args[0]).unwrap(), &args, ());
+            let taken = round.execute(&mut session, engine::by_name(args[0]).unwrap(), &args, ());
             assert!(matches!(taken, Taken::Batched));
         }
         round.finish(&mut session).unwrap()
@@ -199,10 +199,10 @@ impl Cluster {
         shown.join(" ")
     }
 
-    /// The replies of one round that may read early, and what must confirm them.
+    /// The replies of one round that may read early, and their pending confirmation.
     fn read_early(&self, calls: &[&str]) -> (String, Option<Unconfirmed>) {
         let calls = Vec::from_iter(calls.iter().map(|call| words(call)));
-        let command = |args: &[&[u8]]| commands::by_name(args[0]).unwrap();
+        let command = |args: &[&[u8]]| engine::by_name(args[0]).unwrap();
         let preview: Preview<'_> = &|test| calls.iter().all(|args| test(command(args), args));
         let (pool, session, mut shown) = (Pool::default(), &mut Session::new(&USERS), Vec::new());
         let early = EarlyReads::new(&self.indexes, preview);
@@ -246,7 +246,7 @@ impl Replicas for Cluster {
     }
 
     fn format(&self) -> Format {
-        Format::V2
+        Format::LATEST
     }
 
     fn leads(&self, _: ShardId) -> bool {
@@ -307,10 +307,6 @@ impl Host for Cluster {
         )]
     }
 
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
-    }
-
     fn adopt_settings(&self, _: Settings) {}
 
     fn routing(&self) -> Rc<SlotMap> {
@@ -318,6 +314,12 @@ impl Host for Cluster {
     }
 
     fn adopt_slots(&self, _: &SlotMap) {}
+}
+
+impl TransactionHost for Cluster {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
 }
 
 impl ReadHost for Cluster {
@@ -426,7 +428,7 @@ fn a_later_read_of_another_shard_sees_no_earlier_moment() {
         ("set d 2", &["get d", "get a", "get b"], "2 1 2"),
         ("set a 2", &["mget b a"], "2,2"),
         ("set a 2", &["get b", "get a", "get b"], "1 2 2"),
-        // Nothing shows that time has passed.
+        // No clock shows that time has passed.
         ("set d 2", &["get a", "get b"], "1 1"),
     ] {
         let mut cluster = Cluster::new();

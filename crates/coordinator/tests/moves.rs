@@ -13,11 +13,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::{Clock, Format, KeyFilter, Prefix, Rng, ShardId, Slot, SlotMap, Timestamp};
-use commands::cross::{self, Guard};
-use commands::{Meter, Reply, WriteContext, apply};
 use coordinator::acl::{Catalog, Users};
 use coordinator::moves::{Move, Pace, move_slots};
-use coordinator::{Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, View};
+use coordinator::{
+    Batcher, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers, TransactionHost, View,
+};
+use engine::cross::{self, Guard};
+use engine::{Meter, Reply, WriteContext, apply};
 use keyspace::{Budget, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -52,7 +54,7 @@ type Snapshots = Vec<Vec<u8>>;
 struct Node<'c> {
     cluster: &'c Cluster,
     slots: &'c RefCell<SlotMap>,
-    /// So many of a thousand requests follow a move.
+    /// The share of requests that are preceded by a move, in thousandths.
     moves_per_mille: u64,
     batcher: Batcher,
 }
@@ -133,7 +135,7 @@ impl Cluster {
             to,
             range,
         };
-        // It fails while the client holds locks.
+        // The move fails while the client holds locks.
         let pace = &mut Pace::new(100);
         let moved = from != to && finish(move_slots(&mover, order, &keys, number, pace)).is_ok();
         self.moves.set(number);
@@ -207,10 +209,6 @@ impl Host for Node<'_> {
         ready(Vec::new())
     }
 
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
-    }
-
     fn adopt_settings(&self, _: Settings) {}
 
     fn routing(&self) -> Rc<SlotMap> {
@@ -219,6 +217,12 @@ impl Host for Node<'_> {
 
     fn adopt_slots(&self, slots: &SlotMap) {
         self.slots.replace_with(|known| known.merged(slots));
+    }
+}
+
+impl TransactionHost for Node<'_> {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
     }
 }
 
@@ -254,11 +258,7 @@ impl Replicas for Node<'_> {
     }
 
     fn format(&self) -> Format {
-        if self.cluster.families.is_empty() {
-            Format::V2
-        } else {
-            Format::LATEST
-        }
+        Format::LATEST
     }
 
     fn leads(&self, _: ShardId) -> bool {
@@ -292,9 +292,7 @@ impl Node<'_> {
                     b"multi" => round.multi(&mut session),
                     b"exec" => round.exec(&mut session, None).0,
                     b"watch" => round.watch(&mut session, &args),
-                    name => {
-                        round.execute(&mut session, commands::by_name(name).unwrap(), &args, ())
-                    }
+                    name => round.execute(&mut session, engine::by_name(name).unwrap(), &args, ()),
                 };
                 match taken {
                     Taken::Reply(reply) => replies.push(reply.into_owned()),

@@ -2,6 +2,7 @@
 //!
 //! Of the two shards, the first has the tag `b` and the second the tag `a`.
 
+mod arbiter;
 mod batches;
 mod contenders;
 mod databases;
@@ -10,19 +11,20 @@ mod speculation;
 use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn, ready};
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 
 use base::{Clock, Format, NodeId, Rng, ShardId, SlotMap, SlotRange, Timestamp};
-use commands::cross::{self, Guard};
-use commands::messages::Published;
-use commands::{Meter, Reply, WriteContext, apply, eviction};
 use coordinator::acl::{Catalog, Users};
+use coordinator::calls::Endpoint;
 use coordinator::{
     Batcher, Contenders, Event, Freshness, Host, Pool, Replicas, Round, Session, Taken, Timers,
-    View,
+    TransactionHost, View,
 };
+use engine::cross::{self, Guard};
+use engine::messages::Published;
+use engine::{Meter, Reply, WriteContext, apply, eviction};
 use keyspace::{Budget, LogPosition, Settings, ShardState};
 use shard::{Commands, Refusal, Response, Ticket};
 
@@ -42,7 +44,6 @@ struct Cluster {
     shards: RefCell<[ShardState; 2]>,
     rng: RefCell<Rng>,
     fault: Fault,
-    format: Format,
     batcher: Batcher,
     contenders: Contenders,
     monotonic: Cell<Duration>,
@@ -50,19 +51,21 @@ struct Cluster {
     has_timed_out: Cell<bool>,
     /// A command for shard 0 that runs when a probe first waits, and wakes it.
     pushed_in_wait: Cell<Option<&'static str>>,
-    /// While it is set, shard 1 does not vote and sleeps pass at once. The value tells whether that shard has a leader.
+    /// While this is set, shard 1 does not vote and sleeps pass at once. The value tells whether that shard has a leader.
     silence: Cell<Option<bool>>,
-    /// The step that it does not answer meanwhile.
+    /// The step that shard 1 does not answer meanwhile.
     silent_step: &'static str,
     /// Shard 1 answers a kill as it does while it runs a script that has written.
     objects_to_kill: Cell<bool>,
     last_error: RefCell<String>,
     routing: RefCell<Rc<SlotMap>>,
     transactions: Cell<usize>,
-    /// The name of the first command of each.
+    /// The name of the first command of each request.
     requests: RefCell<Vec<&'static str>>,
     /// The size of the most replies that a batch has held at once.
     held_bytes: Cell<usize>,
+    /// The calls to the leaders' node. If they are present, sleeps end when the test advances `monotonic`.
+    calls: Option<Arc<Endpoint>>,
 }
 
 impl Cluster {
@@ -77,7 +80,6 @@ impl Cluster {
             shards: RefCell::new([0, 1].map(keyspace)),
             rng: RefCell::new(Rng::new(1)),
             fault: Box::new(|_, _, _, _| None),
-            format: Format::LATEST,
             batcher: Batcher::default(),
             contenders: Contenders::default(),
             monotonic: Cell::default(),
@@ -91,6 +93,7 @@ impl Cluster {
             transactions: Cell::new(0),
             requests: RefCell::default(),
             held_bytes: Cell::new(0),
+            calls: None,
         }
     }
 
@@ -129,7 +132,7 @@ impl Cluster {
             let reply = halt.unwrap_or_else(|| apply(keyspace, command, args, context).reply);
             if is_write {
                 guard.note(command, args, &reply);
-                is_halted |= commands::transient::halts_entry(self.format, command, args, &reply);
+                is_halted |= engine::transient::halts_entry(Format::LATEST, command, args, &reply);
             }
             replies.push(reply);
         });
@@ -162,7 +165,7 @@ impl Cluster {
                     }
                     b"watch" => round.watch(session, &args),
                     b"ping" => round.reply(Reply::Simple("PONG")),
-                    name => round.execute(session, commands::by_name(name).unwrap(), &args, ()),
+                    name => round.execute(session, engine::by_name(name).unwrap(), &args, ()),
                 };
                 match taken {
                     Taken::Reply(reply) => replies.push(brief(&reply)),
@@ -220,8 +223,16 @@ impl Timers for Cluster {
     async fn sleep(&self, time: Duration) {
         match self.silence.get() {
             Some(_) => self.monotonic.update(|it| it + time),
-            // A pipeline yields for so long. No timeout is as short.
+            // This is the duration of a pipeline's yield. No timeout is as short.
             None if time <= Duration::from_millis(1) => {}
+            None if self.calls.is_some() => {
+                let end = self.monotonic.get() + time;
+                poll_fn(|_| match self.monotonic.get() < end {
+                    true => Poll::Pending,
+                    false => Poll::Ready(()),
+                })
+                .await;
+            }
             None => pending().await,
         }
     }
@@ -252,6 +263,10 @@ impl Host for Cluster {
         })
     }
 
+    fn leader_link(&self, _: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
+        Some((self.calls.as_ref()?, NodeId(1)))
+    }
+
     fn is_led(&self, shard: ShardId) -> bool {
         shard.0 == 0 || self.silence.get() != Some(false)
     }
@@ -261,7 +276,7 @@ impl Host for Cluster {
             return pending().await;
         };
         let args = Vec::from_iter(call.split(' ').map(str::as_bytes));
-        let command = commands::by_name(args[0]).unwrap();
+        let command = engine::by_name(args[0]).unwrap();
         self.run(
             ShardId(0),
             &Commands::at_once(command, base::Db::default(), &args),
@@ -275,14 +290,6 @@ impl Host for Cluster {
 
     fn broadcast(&self, _: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> {
         ready(Vec::new())
-    }
-
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
-    }
-
-    fn contenders(&self) -> Option<&Contenders> {
-        Some(&self.contenders)
     }
 
     fn adopt_settings(&self, _: Settings) {}
@@ -301,6 +308,16 @@ impl Host for Cluster {
         let is_completed = matches!(event, Event::Completed { .. });
         self.transactions
             .set(self.transactions.get() + usize::from(is_completed));
+    }
+}
+
+impl TransactionHost for Cluster {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    fn contenders(&self) -> Option<&Contenders> {
+        Some(&self.contenders)
     }
 }
 
@@ -333,7 +350,7 @@ impl Replicas for Cluster {
     }
 
     fn format(&self) -> Format {
-        self.format
+        Format::LATEST
     }
 
     fn leads(&self, _: ShardId) -> bool {
@@ -392,6 +409,21 @@ fn large_replies_arrive_in_parts() {
 }
 
 #[test]
+fn the_replies_of_a_slow_pipeline_arrive_in_parts() {
+    let mut cluster = Cluster::with_uploads(1);
+    cluster.fault = Box::new(|cluster, _, _, _| {
+        cluster.monotonic.update(|it| it + Duration::from_secs(1));
+        None
+    });
+    // Such a connection's reads and writes form no transaction, so each command is a request.
+    let mut session = Session::new(&USERS);
+    session.no_touch = true;
+    let replies = cluster.send_as(&mut session, &"lindex {b}uploads 0;incr {a}n;".repeat(20));
+    assert_eq!(replies, counted(20));
+    assert_eq!(cluster.held_bytes.get() / MIB, 2);
+}
+
+#[test]
 fn small_replies_from_a_large_key_take_one_transaction() {
     let cluster = Cluster::with_uploads(2);
     cluster.send(&format!("lpush {{b}}uploads {}", ["x"; 200].join(" ")));
@@ -431,9 +463,8 @@ fn the_replies_of_speculated_commands_are_limited_too() {
 
 #[test]
 fn a_stream_keeps_its_claim_order_on_the_way_to_another_shard() {
-    let claimed = |format, calls: &str, key: &str| {
-        let mut cluster = Cluster::new();
-        cluster.format = format;
+    let claimed = |calls: &str, key: &str| {
+        let cluster = Cluster::new();
         for id in 1..=6 {
             cluster.send(&format!("xadd {{a}}s {id} f v"));
         }
@@ -460,11 +491,9 @@ fn a_stream_keeps_its_claim_order_on_the_way_to_another_shard() {
         ("copy {a}s {b}s", "{b}s"),
         ("multi;rename {a}s {b}s;copy {b}s {a}t;exec", "{a}t"),
     ] {
-        let order = claimed(Format::V3, calls, key);
+        let order = claimed(calls, key);
         assert_eq!(order, ["653142", "652431"], "{calls}");
     }
-    let released = claimed(Format::V2, "rename {a}s {b}s", "{b}s");
-    assert_eq!(released, ["651234"; 2]);
 }
 
 #[test]
@@ -511,13 +540,6 @@ fn the_commands_before_an_unreachable_shard_run_and_wait_only_once() {
         ["1", "CLUSTERDOWN", "CLUSTERDOWN", "CLUSTERDOWN"]
     );
     assert_eq!(waits.get(), 1);
-
-    // A client that has hung up may have sent them again. In format 2, the first command would run only after the wait.
-    let mut session = Session::new(&USERS);
-    session.hang_up.set();
-    cluster.format = Format::V2;
-    assert_eq!(cluster.send_as(&mut session, calls), ["CLUSTERDOWN"; 4]);
-    assert_eq!(cluster.send("get b"), ["1"]);
 }
 
 #[test]
@@ -575,22 +597,21 @@ fn randomkey_of_an_empty_database_writes_to_no_log() {
 }
 
 #[test]
-fn only_commands_whose_replies_were_lost_are_uncertain() {
+fn a_home_decides_while_the_leaders_still_write_format_2() {
     let mut cluster = Cluster::new();
-    cluster.format = Format::V2;
+    (cluster.shards.get_mut().iter_mut()).for_each(|it| it.set_format(Format::V2));
     cluster.send("rpush a x y z");
+    assert_eq!(cluster.send("lmove a b left left"), ["x"]);
+    let requests = cluster.requests.take().join(" ");
+    assert!(requests.ends_with("decide commit"), "{requests}");
     cluster.fault = Box::new(|cluster, shard, name, commands| {
         (name == "commit").then(|| {
             cluster.run(shard, commands);
             Refusal::Uncertain
         })
     });
-    let replies = cluster.send("incr b;lpop a;incr b;lpop a;get b");
-    assert_eq!(replies, ["UNCERTAIN", "x", "UNCERTAIN", "y", "CLUSTERDOWN"]);
-    assert_eq!(
-        cluster.send("lpop a;get b;llen a;get b"),
-        ["z", "2", "0", "2"]
-    );
+    assert_eq!(cluster.send("multi;lpop a;lpop b;exec")[3], "UNCERTAIN");
+    assert_eq!(cluster.send("llen a;llen b"), ["1", "0"]);
 }
 
 #[test]

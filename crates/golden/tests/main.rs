@@ -4,13 +4,13 @@
 
 mod differential;
 mod dumps;
-#[path = "../../commands/tests/in_process/mod.rs"]
+#[path = "../../engine/tests/in_process/mod.rs"]
 mod in_process;
 mod memory;
 mod notices;
 mod numbers;
 mod oracle;
-#[path = "../../commands/tests/random_calls/mod.rs"]
+#[path = "../../engine/tests/random_calls/mod.rs"]
 mod random_calls;
 mod records;
 mod redis;

@@ -107,7 +107,7 @@ fn events_are_those_of_redis_with_modules() {
 /// Runs the scripts that the reference has the commands for, and returns the number of events.
 fn compare_events(redis: &Redis) -> usize {
     let mut watched = Watched::new(redis);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../commands/tests/scripts");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../engine/tests/scripts");
     let (mut failures, mut events) = (String::new(), 0);
     for entry in std::fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();

@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use commands::COMMANDS;
+use engine::COMMANDS;
 use golden::socket::{Target, record, run_against};
 
 use crate::redis::Redis;
 
 fn scripts() -> Vec<PathBuf> {
     let mut all = Vec::new();
-    for of in ["commands", "server"] {
+    for of in ["engine", "server"] {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../{of}/tests/scripts"));
         let mut paths: Vec<_> = std::fs::read_dir(&folder)
             .unwrap()

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use commands::{Argument, ArgumentKind, Begin, COMMANDS, Categories, Find, Flags, KeySpec, Spec};
+use engine::{Argument, ArgumentKind, Begin, COMMANDS, Categories, Find, Flags, KeySpec, Spec};
 use golden::Value;
 use golden::socket::Client;
 

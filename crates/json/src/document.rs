@@ -4,7 +4,9 @@
 //! array in it. Any other is a persistent tree of nodes. Every change restores this rule, so the form depends only on the content.
 
 mod array;
+mod batch;
 mod edit;
+mod long_string;
 mod object;
 mod print;
 mod view;
@@ -15,7 +17,9 @@ use base::defrag::{Defrag, Walk};
 use smol_str::SmolStr;
 
 pub(crate) use self::array::Array;
+pub use self::batch::{Batch, Cost, Replacements};
 pub use self::edit::Step;
+use self::long_string::{LONG_BYTES, LongString};
 pub use self::object::Name;
 pub(crate) use self::object::{Member, Object};
 pub use self::print::{Printer, Style};
@@ -41,6 +45,7 @@ const _: () = assert!(size_of::<Node>() == SLOT_BYTES);
 #[derive(Clone)]
 pub(crate) enum Form {
     Text(SmolStr),
+    Long(Arc<LongString>),
     /// With the length of its text.
     Float(f64, u8),
     Array(Arc<Array>),
@@ -67,13 +72,18 @@ pub struct Size {
 impl Size {
     #[inline]
     fn of_text(text: &str) -> Size {
-        let heap = if text.len() < SLOT_BYTES {
+        Size::of_text_bytes(text.len())
+    }
+
+    #[inline]
+    fn of_text_bytes(text_bytes: usize) -> Size {
+        let heap = if text_bytes < SLOT_BYTES {
             0
         } else {
-            16 + text.len()
+            16 + text_bytes
         };
         Size {
-            text_bytes: text.len(),
+            text_bytes,
             data_bytes: SLOT_BYTES + heap,
             // The fractions stand for the inner nodes of the parent, and for the allocator's rounding.
             memory_bytes: SLOT_BYTES + SLOT_BYTES / 6 + heap + heap / 8,
@@ -137,6 +147,7 @@ impl Node {
     pub(crate) fn from_text(text: &str) -> Node {
         match View(Seen::Text(text)).number() {
             Some(Number::Float(number)) => Node(Form::Float(number, text.len() as u8)),
+            _ if text.len() > LONG_BYTES => Node(Form::Long(LongString::new(text).into())),
             _ => Node(Form::Text(text.into())),
         }
     }
@@ -158,6 +169,7 @@ impl Node {
     pub fn view(&self) -> View<'_> {
         View(match &self.0 {
             Form::Text(text) => Seen::Text(text),
+            Form::Long(string) => Seen::Long(string),
             Form::Float(number, _) => Seen::Float(*number, None),
             Form::Array(array) => Seen::Array(array),
             Form::Object(object) => Seen::Object(object),
@@ -169,6 +181,7 @@ impl Node {
     pub fn size(&self) -> Size {
         match &self.0 {
             Form::Text(text) => Size::of_text(text),
+            Form::Long(string) => Size::of_text(&string.text),
             Form::Float(_, len) => Size::of_float((*len).into()),
             Form::Array(array) => array.size(),
             Form::Object(object) => object.size(),
@@ -194,7 +207,7 @@ impl Node {
     fn normalize(&mut self) {
         let size = self.size();
         let is_flat = match &self.0 {
-            Form::Text(_) | Form::Float(..) => false,
+            Form::Text(_) | Form::Long(_) | Form::Float(..) => false,
             Form::Array(array) if array.is_typed() => {
                 size.text_bytes <= FLAT_BYTES && array.prints_all_digits()
             }
@@ -206,12 +219,47 @@ impl Node {
     }
 }
 
+/// A number with its canonical text, for a caller that would otherwise print it several times.
+#[derive(Clone)]
+pub struct Numeral(Number, SmolStr);
+
+impl Numeral {
+    /// Its value.
+    pub fn number(&self) -> Number {
+        self.0
+    }
+
+    /// Its text.
+    #[inline]
+    pub fn as_str(&self) -> &str {
+        &self.1
+    }
+
+    /// Reads it.
+    #[inline]
+    pub fn view(&self) -> View<'_> {
+        View(Seen::Text(&self.1))
+    }
+}
+
+impl From<Number> for Numeral {
+    fn from(number: Number) -> Numeral {
+        Numeral(number, number.with_text(|text| text.into()))
+    }
+}
+
+impl From<Numeral> for Node {
+    fn from(Numeral(number, text): Numeral) -> Node {
+        Node(match number {
+            Number::Float(float) => Form::Float(float, text.len() as u8),
+            _ => Form::Text(text),
+        })
+    }
+}
+
 impl From<Number> for Node {
     fn from(number: Number) -> Node {
-        Node(number.with_text(|text| match number {
-            Number::Float(float) => Form::Float(float, text.len() as u8),
-            _ => Form::Text(text.into()),
-        }))
+        Numeral::from(number).into()
     }
 }
 
@@ -233,6 +281,11 @@ impl Defrag for Node {
     fn defrag(&mut self, walk: &mut Walk<'_>) {
         match &mut self.0 {
             Form::Text(text) => defrag_text(text, walk),
+            Form::Long(string) => {
+                if let Some(string) = walk.unique(string, |it| std::mem::take(it).into()) {
+                    string.defrag(walk);
+                }
+            }
             Form::Float(..) => {}
             Form::Array(array) => walk.shallow(array),
             Form::Object(object) => walk.shallow(object),

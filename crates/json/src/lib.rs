@@ -12,8 +12,11 @@ mod precision;
 mod text;
 mod vector;
 
-pub use document::{Child, Kind, Name, Node, Printer, Size, Step, Style, View};
+pub use document::{
+    Batch, Child, Cost, Kind, Name, Node, Numeral, Printer, Replacements, Size, Step, Style, View,
+};
 pub use limits::{DEPTH_MAX, Error, TEXT_BYTES_MAX, Work};
-pub use number::{Number, Operator};
+pub use number::{Number, Numbers, Operator};
 pub use path::{Location, Path};
 pub use precision::Precision;
+pub use text::escape;

@@ -1,5 +1,7 @@
 //! The limits of documents and paths, and the errors of this crate.
 
+use crate::Numbers;
+
 /// How deep arrays and objects may nest.
 pub const DEPTH_MAX: usize = 127;
 /// The longest compact text of a document. Its CBOR, which can be 2.25 times as long, still fits an RDB string.
@@ -58,6 +60,8 @@ pub struct Work {
     /// The most memory that was held at once, and its limit.
     held_bytes: usize,
     limit_bytes: usize,
+    /// How the command treats numbers.
+    pub numbers: Numbers,
 }
 
 impl Work {
@@ -72,6 +76,7 @@ impl Work {
             matching: 1,
             held_bytes: 0,
             limit_bytes: usize::MAX,
+            numbers: Numbers::Exact,
         }
     }
 

@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use base::{Feature, Format};
+
 use crate::limits::Error;
 
 /// A JSON number.
@@ -9,10 +11,29 @@ use crate::limits::Error;
 pub enum Number {
     /// A signed integer.
     Integer(i64),
-    /// An integer above `i64::MAX`. It calculates as a float.
+    /// An integer above `i64::MAX`.
     Large(u64),
     /// A finite float.
     Float(f64),
+}
+
+/// How numbers are read, compared and calculated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Numbers {
+    /// A float is the nearest to its text, and an integer keeps all its digits.
+    Exact,
+    /// As in Redis and in log entries of format 4: the last bit of a float may be wrong, and a [`Number::Large`] acts as a float.
+    Rounded,
+}
+
+impl Numbers {
+    /// Those of an entry in that format.
+    pub fn of(format: Format) -> Numbers {
+        match format.has(Feature::ExactJsonNumbers) {
+            true => Numbers::Exact,
+            false => Numbers::Rounded,
+        }
+    }
 }
 
 /// An arithmetic operation.
@@ -58,22 +79,46 @@ impl Number {
         }
     }
 
-    pub(crate) fn compare(self, other: Number) -> Option<Ordering> {
-        match (self, other) {
-            (Number::Integer(one), Number::Integer(other)) => Some(one.cmp(&other)),
-            _ => self.to_f64().partial_cmp(&other.to_f64()),
+    fn integer(self) -> Option<i128> {
+        match self {
+            Number::Integer(number) => Some(number.into()),
+            Number::Large(number) => Some(number.into()),
+            Number::Float(_) => None,
         }
     }
 
-    /// The result is an integer if both operands are.
-    pub fn apply(self, operator: Operator, operand: Number) -> Result<Number, Error> {
-        if let (Number::Integer(left), Number::Integer(right)) = (self, operand) {
+    pub(crate) fn compare(self, other: Number, numbers: Numbers) -> Option<Ordering> {
+        // Different integers can have the same nearest float.
+        let exact = |it: Number| (it.to_f64(), it.integer().unwrap_or(it.to_f64() as i128));
+        match (self, other, numbers) {
+            (Number::Integer(one), Number::Integer(other), _) => Some(one.cmp(&other)),
+            (.., Numbers::Exact) => exact(self).partial_cmp(&exact(other)),
+            (.., Numbers::Rounded) => self.to_f64().partial_cmp(&other.to_f64()),
+        }
+    }
+
+    /// The result is an integer if both operands are. As in Redis, that of two signed integers must be one too.
+    pub fn apply(
+        self,
+        operator: Operator,
+        operand: Number,
+        numbers: Numbers,
+    ) -> Result<Number, Error> {
+        let are_signed = matches!((self, operand), (Number::Integer(_), Number::Integer(_)));
+        if let Some((left, right)) = self.integer().zip(operand.integer())
+            && (are_signed || numbers == Numbers::Exact)
+        {
             let result = match operator {
                 Operator::Add => left.checked_add(right),
                 Operator::Multiply => left.checked_mul(right),
                 Operator::Power => right.try_into().ok().and_then(|it| left.checked_pow(it)),
             };
-            return result.map(Number::Integer).ok_or(Error::Overflow);
+            let result = result.ok_or(Error::Overflow)?;
+            return match (i64::try_from(result), u64::try_from(result)) {
+                (Ok(signed), _) => Ok(Number::Integer(signed)),
+                (_, Ok(large)) if !are_signed => Ok(Number::Large(large)),
+                _ => Err(Error::Overflow),
+            };
         }
         let (left, right) = (self.to_f64(), operand.to_f64());
         let result = match operator {

@@ -52,6 +52,32 @@ enum Comparison {
     Matches,
 }
 
+impl Segment {
+    /// Whether it has a filter with an operand that starts at the root.
+    fn reads_root(&self) -> bool {
+        match self {
+            Segment::Filter(filter) => filter.reads_root(),
+            Segment::Union(parts) => parts.iter().any(Segment::reads_root),
+            _ => false,
+        }
+    }
+}
+
+impl Filter {
+    fn reads_root(&self) -> bool {
+        let reads = |operand: &Operand| match operand {
+            Operand::Literal(_) => false,
+            Operand::Current(segments) => segments.iter().any(Segment::reads_root),
+            Operand::Root(_) => true,
+        };
+        match self {
+            Filter::Any(parts) | Filter::All(parts) => parts.iter().any(Filter::reads_root),
+            Filter::Exists(operand) => reads(operand),
+            Filter::Compare(left, _, right) => reads(left) || reads(right),
+        }
+    }
+}
+
 impl Path {
     /// Parses a path of either syntax.
     #[inline]
@@ -87,6 +113,36 @@ impl Path {
             Segment::Member(name) => Some((self, name)),
             _ => None,
         }
+    }
+
+    /// The number of its segments.
+    pub fn segments(&self) -> usize {
+        self.0.len()
+    }
+
+    /// False only if its matches stay the same when the value at a location is replaced, or is added or removed as a member.
+    pub fn may_read(&self, location: &[Step]) -> bool {
+        for (segment, step) in self.0.iter().zip(location) {
+            let selects = match (segment, step) {
+                (Segment::Filter(_) | Segment::Union(_) | Segment::Descendants, _) => return true,
+                (Segment::Wildcard, _) | (Segment::Slice(..), Step::Element(_)) => true,
+                (Segment::Member(name), Step::Member(other)) => name == other,
+                (Segment::Element(index), Step::Element(at)) => *index < 0 || *index == *at as i64,
+                _ => false,
+            };
+            if !selects {
+                return self.0.iter().any(Segment::reads_root);
+            }
+        }
+        true
+    }
+
+    /// The most steps that paths with that many segments together take in a document of `text_bytes`, if they took `steps` before
+    /// changes that none of them [may read](Path::may_read).
+    pub fn steps_after_changes(steps: usize, segments: usize, text_bytes: usize) -> usize {
+        // Only the scans of the arrays and objects on the way to a change differ. Each took at least two visits, and takes at most three
+        // more as a tree. As texts, those of one segment do not overlap.
+        steps * 5 / 2 + segments * text_bytes / 4
     }
 
     /// The values that it matches.

@@ -48,6 +48,30 @@ pub(crate) fn value_end(text: &[u8], mut at: usize) -> usize {
     at
 }
 
+/// The numbers of a text, in their order. It may have white space, and be malformed after the last one that is taken.
+pub(crate) struct NumberTexts<'a>(pub(crate) &'a str);
+
+impl<'a> Iterator for NumberTexts<'a> {
+    type Item = &'a str;
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a str> {
+        let (text, mut start) = (self.0.as_bytes(), 0);
+        loop {
+            start = match text.get(start)? {
+                b'-' | b'0'..=b'9' => break,
+                b'"' => string_end(text, start),
+                _ => start + 1,
+            };
+        }
+        let is_part = |byte: &&u8| matches!(byte, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
+        let end = start + text[start..].iter().take_while(is_part).count();
+        let number = &self.0[start..end];
+        self.0 = &self.0[end..];
+        Some(number)
+    }
+}
+
 /// The children of a canonical value: the escaped name of each, which is empty in an array, and the range of its value.
 pub(crate) struct Spans<'a> {
     text: &'a str,
@@ -84,7 +108,7 @@ impl<'a> Iterator for Spans<'a> {
 }
 
 /// The canonical form of a string, without its quotes.
-pub(crate) fn escape(string: &str) -> Cow<'_, str> {
+pub fn escape(string: &str) -> Cow<'_, str> {
     let is_special = |byte: u8| (byte < b' ') | (byte == b'"') | (byte == b'\\');
     // Without an early exit, the loop is vectorized.
     if !string
@@ -97,6 +121,17 @@ pub(crate) fn escape(string: &str) -> Cow<'_, str> {
     quoted.pop();
     quoted.remove(0);
     quoted.into()
+}
+
+/// The length of the string that has this canonical text.
+pub(crate) fn string_len(quoted: &str) -> usize {
+    let (mut rest, mut len) = (quoted, quoted.len() - 2);
+    while let Some((_, escape)) = rest.split_once('\\') {
+        // Each escape stands for one byte: only control characters have the long form.
+        let extra = if escape.starts_with('u') { 5 } else { 1 };
+        (rest, len) = (&escape[extra..], len - extra);
+    }
+    len
 }
 
 /// The reverse of [`escape`]. A malformed escape gives the empty string.

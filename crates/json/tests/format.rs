@@ -1,7 +1,7 @@
 //! Logs and snapshots of format 4 replay differently if one of these results changes, as by an update of a library.
 
 use json::codec::{cbor, text};
-use json::{Path, Precision, Work};
+use json::{Numbers, Path, Precision, Work};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::parse;
@@ -34,7 +34,7 @@ fn pieces_and_sizes_are_fixed() {
 
 /// The digests are those of the replies of Redis 8.8.
 #[test]
-fn floats_are_read_and_printed_as_in_redis() {
+fn format_4_reads_and_prints_floats_as_redis_does() {
     let digits = (1..5000_u64).map(|it| {
         format!(
             "{}e{}",
@@ -42,7 +42,10 @@ fn floats_are_read_and_printed_as_in_redis() {
             (it % 80) as i64 - 50
         )
     });
-    let doubles = parse(&format!("[{}]", Vec::from_iter(digits).join(",")));
+    let digits = format!("[{}]", Vec::from_iter(digits).join(","));
+    let doubles = text::read_with(Numbers::Rounded, &digits, None, usize::MAX)
+        .unwrap()
+        .node;
     let all = |tag: &[u8], end: u16| {
         let bits = Vec::from_iter((0..end).flat_map(u16::to_le_bytes));
         cbor::read(

@@ -2,8 +2,10 @@
 
 #![allow(clippy::unwrap_used, reason = "a failure of a test is a panic")]
 
+mod batches;
 mod format;
 mod model;
+mod numbers;
 mod readers;
 
 fn parse(text: &str) -> json::Node {

@@ -7,7 +7,7 @@ use json::{Node, Step};
 use crate::parse;
 use crate::readers::{assert_same, check_document, check_encodings, check_path, pieces_of};
 
-enum Model {
+pub(crate) enum Model {
     Scalar(String),
     Array(Vec<Model>),
     Object(Vec<(String, Model)>),
@@ -18,7 +18,7 @@ impl Model {
         Model::Scalar(format!("{}.03125", rng.below(1_000_000)))
     }
 
-    fn random(rng: &mut Rng, depth: usize) -> Model {
+    pub(crate) fn random(rng: &mut Rng, depth: usize) -> Model {
         let len = *rng.pick(&[0, 1, 3, if depth == 1 { 90 } else { 5 }]);
         match rng.below(if depth == 0 { 3 } else { 6 }) {
             0 => Model::float(rng),
@@ -37,7 +37,7 @@ impl Model {
         }
     }
 
-    fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         let member = |(name, value): &(String, Model)| format!("{name:?}:{}", value.text());
         match self {
             Model::Scalar(text) => text.clone(),

@@ -1,38 +1,43 @@
 //! Keyspace events, and the calls and messages of scripts.
 //!
-//! They are no part of the state: the replica's driver chooses which classes are recorded, and none changes what is stored.
-//! Handlers report their changes under Redis's event names, and the keyspace itself reports expiry. For blocked clients, only
-//! the keys of these events are recorded ([`Events::heed`]).
+//! Events are not replicated: the replica's driver chooses which classes are recorded, and recording never changes stored data.
+//! Handlers report their changes under Redis's event names, and the keyspace itself reports expiry. Separately, to wake blocked
+//! clients, the keys of chosen events are collected without the events themselves ([`Events::track_keys`]). These are the *touched*
+//! keys.
 //!
-//! No handler reports `overwritten` or `type_changed`. The keyspace remembers the last key that lost a live value, and the
-//! handler's own event for that key then shows whether the value was replaced.
+//! No handler reports `overwritten` or `type_changed`. Instead, the keyspace remembers the last key whose live value was removed or
+//! overwritten. If the handler's next event for that key is one that stores a new value, such as `set`, the keyspace adds those two
+//! events as needed.
 
 use std::collections::BTreeSet;
 
-use base::Db;
+use base::{Db, Timestamp};
 
-use crate::keyspace::Keyspace;
+use crate::entry::Entry;
+use crate::entry::hash_form::Form;
+use crate::tables::buckets::Bucket;
+use crate::values::triples;
 
-/// What kind of thing happened, each with its letter in `notify-keyspace-events`.
+/// The class of an event, with its letter in `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    /// `g`: to keys of any kind, as DEL, EXPIRE and RENAME do.
+    /// `g`: commands for keys of any type, such as DEL, EXPIRE and RENAME.
     Generic = 1,
-    /// `$`
+    /// `$`: string commands.
     String = 1 << 1,
-    /// `l`
+    /// `l`: list commands.
     List = 1 << 2,
-    /// `s`
+    /// `s`: set commands.
     Set = 1 << 3,
-    /// `h`
+    /// `h`: hash commands.
     Hash = 1 << 4,
-    /// `z`
+    /// `z`: sorted set commands.
     SortedSet = 1 << 5,
-    /// `t`
+    /// `t`: stream commands.
     Stream = 1 << 6,
     /// `x`: a key has expired and was removed.
     Expired = 1 << 7,
-    /// A database was emptied. Redis publishes nothing of it, but whoever has copies of keys must know.
+    /// A database was flushed. Redis publishes no event for this, but client-side caches must be invalidated.
     Flushed = 1 << 8,
     /// `e`: a key was removed because memory is short.
     Evicted = 1 << 9,
@@ -40,57 +45,42 @@ pub enum Class {
     Called = 1 << 10,
     /// Messages were published; see [`Events::publish`].
     Published = 1 << 11,
-    /// `n`: there is a key that was not there.
+    /// `n`: a key was created.
     New = 1 << 12,
-    /// An event of a hash once more, with the names of its fields, for the subkey channels `S`, `T`, `I` and `V`.
+    /// A duplicate of a hash event that carries the field names, for the channels that the letters `S`, `T`, `I` and `V` enable.
     Fields = 1 << 13,
     /// `o`: a key's value was replaced as a whole.
     Overwritten = 1 << 14,
-    /// `c`: it was replaced by a value of another type.
+    /// `c`: a key's value was replaced by a value of another type.
     TypeChanged = 1 << 15,
-    /// `a`
+    /// `a`: array commands.
     Array = 1 << 18,
-    /// `d`: to a value of a type that is a module in Redis.
+    /// `d`: commands for a type that Redis implements in a module.
     Module = 1 << 19,
 }
 
-/// The event of a notice that any key may have changed, as the data is another.
+/// The event name that signals that any key may have changed, because the data was replaced.
 pub const ALL_CHANGED: &str = "flushdb";
-/// The event of a notice that there will be no more of the shard: the node has no replica of it any longer.
+/// The event name that signals that the node no longer has a replica of the shard, so no more events will follow.
 pub const REPLICA_GONE: &str = "gone";
-/// The event of a notice that something was dropped: events if its class is [`Class::Flushed`], and messages if [`Class::Published`].
+/// The event name that signals that notices were dropped. With [`Class::Flushed`], key events were lost; with [`Class::Published`],
+/// messages were.
 pub const LOST: &str = "lost";
 
-/// The event of [`Events::mark_client`].
+/// The event name of a marker that says which client caused the events after it. `CLIENT TRACKING NOLOOP` needs that to skip a client's
+/// own writes.
 pub const CLIENT_EVENT: &str = "client";
 
-/// The client that the text of such an event names, or 0.
-pub fn noticed_client(text: &[u8]) -> u64 {
+/// Decodes the client id from the text of a [`CLIENT_EVENT`]; 0 if there is none.
+pub fn event_client(text: &[u8]) -> u64 {
     text.try_into().map_or(0, u64::from_le_bytes)
 }
 
-/// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Those beyond this
-/// size are dropped, and replaced by one [`LOST`].
+/// Key events wait in memory until their entry is applied, and a script can cause tens of millions. Events beyond this size are dropped,
+/// and replaced by one [`LOST`].
 const EVENT_BYTES_MAX: usize = 256 << 20;
-/// Beyond this many touched keys, duplicates are removed before the list grows.
+/// When the list of touched keys is full and has at least this many, its duplicates are removed before it is reallocated.
 const MANY_TOUCHED: usize = 1 << 16;
-
-/// The events of commands that replace a value. As in Redis, `overwritten` comes before these,
-const STORES: &[&str] = &[
-    "set",
-    "sortstore",
-    "sinterstore",
-    "sunionstore",
-    "sdiffstore",
-    "zinterstore",
-    "zunionstore",
-    "zdiffstore",
-    "zrangestore",
-    "georadiusstore",
-    "geosearchstore",
-];
-/// and after these.
-const MOVES: &[&str] = &["restore", "rename_to", "copy_to"];
 
 const OVERWRITES: Classes = Classes(0).with(Class::Overwritten).with(Class::TypeChanged);
 
@@ -99,40 +89,40 @@ const OVERWRITES: Classes = Classes(0).with(Class::Overwritten).with(Class::Type
 pub struct Classes(u32);
 
 impl Classes {
-    /// All that `A` stands for.
+    /// The classes that the letter `A` selects in `notify-keyspace-events`.
     pub const ALL: Classes = Classes(0x2ff).with(Class::Array).with(Class::Module);
 
-    /// All that changes keys.
+    /// All classes that change keys.
     pub const EVERY: Classes = Classes::ALL.with(Class::Flushed);
 
-    /// The set in numbers: the sum of its classes'.
+    /// The set as a bit mask.
     pub const fn bits(self) -> u32 {
         self.0
     }
 
-    /// What [`Classes::bits`] gave.
+    /// The inverse of [`Classes::bits`].
     pub const fn of_bits(bits: u32) -> Classes {
         Classes(bits)
     }
 
-    /// This set and one more.
+    /// Returns the set with `class` added.
     #[must_use]
     pub const fn with(self, class: Class) -> Classes {
         Classes(self.0 | class as u32)
     }
 
-    /// This set and another one.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn and(self, other: Classes) -> Classes {
         Classes(self.0 | other.0)
     }
 
-    /// Whether it is in the set.
+    /// Whether the set contains `class`.
     pub const fn contains(self, class: Class) -> bool {
         self.0 & class as u32 != 0
     }
 
-    /// Whether all of the other set is in this one.
+    /// Whether this set is a superset of `other`.
     pub const fn has_all(self, other: Classes) -> bool {
         self.0 & other.0 == other.0
     }
@@ -143,22 +133,22 @@ impl Classes {
     }
 }
 
-/// Something that happened to a key.
+/// A recorded key event, script call or published message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Notice {
-    /// What kind of thing.
+    /// The event's class.
     pub class: Class,
-    /// Redis's name of it, such as `lpush`.
+    /// The event's name in Redis, such as `lpush`.
     pub event: &'static str,
     /// The database of the key.
     pub db: Db,
     /// The key, or the channel of a message.
     pub key: Vec<u8>,
-    /// The text of a message, or the arguments of a call or the names of fields as [`called_args`] reads them; empty otherwise.
+    /// The text of a message, or the call arguments or field names in the encoding that [`called_args`] reads. Otherwise empty.
     pub text: Vec<u8>,
 }
 
-/// The arguments of a call that was noted.
+/// Decodes the arguments of a recorded call.
 pub fn called_args(mut text: &[u8]) -> Vec<&[u8]> {
     let args = std::iter::from_fn(|| {
         let (length, rest) = text.split_first_chunk()?;
@@ -175,7 +165,7 @@ fn push_arg(text: &mut Vec<u8>, arg: &[u8]) {
     text.extend_from_slice(arg);
 }
 
-/// The hash fields that one event is about. They are only counted unless [`Class::Fields`] is wanted.
+/// The hash fields that one event is about. The names are kept, and not just counted, only if [`Class::Fields`] is recorded.
 #[derive(Default)]
 pub struct FieldNames {
     count: usize,
@@ -187,7 +177,7 @@ impl FieldNames {
     #[inline]
     pub fn push(&mut self, field: &[u8]) {
         self.count += 1;
-        // An event of more than this is dropped anyway.
+        // A larger event is dropped anyway.
         if let Some(text) = self
             .text
             .as_mut()
@@ -205,7 +195,7 @@ impl FieldNames {
         }
     }
 
-    /// How many fields were added.
+    /// The number of fields that were added.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -218,21 +208,21 @@ pub struct Events {
     recorded: Vec<Notice>,
     /// The size of the key events in `recorded`.
     event_bytes: usize,
-    heeded: Classes,
+    tracked: Classes,
     touched: Vec<(Db, Vec<u8>)>,
-    /// Those of either.
-    noted: Classes,
-    /// How many keys were removed because they had expired, since the keyspace was made or loaded.
+    /// The union of the classes recorded as events and those recorded as touched keys.
+    pub(crate) noted: Classes,
+    /// The number of expired keys removed since the keyspace was created or loaded.
     pub expired_keys: u64,
-    /// The same for hash fields.
+    /// The number of expired hash fields removed since then.
     pub expired_fields: u64,
-    /// Databases were swapped while keys were heeded.
+    /// Set if databases were swapped while touched keys were being recorded.
     has_swapped: bool,
-    /// The key that has just lost its value, and the type of that, until the key's next event.
-    replaced: Option<(Db, Vec<u8>, &'static str)>,
+    /// The key whose value has just been removed or overwritten, and the type of that old value. Cleared by the key's next event.
+    pub(crate) replaced: Option<(Db, Vec<u8>, &'static str)>,
 }
 
-/// The state of [`Events`] at some moment.
+/// A saved position of [`Events`], for rollback.
 #[derive(Clone, Copy)]
 pub(crate) struct EventMark {
     recorded: usize,
@@ -265,78 +255,11 @@ impl Events {
     }
 }
 
-impl Keyspace {
-    /// Something has happened to a key.
-    #[inline]
-    pub fn notify(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.events.replaced.is_some() {
-            self.notify_after_replacing(class, event, db, key);
-        } else if self.events.noted.contains(class) {
-            self.events.note(class, event, db, key);
-        }
-    }
-
-    /// The same, and if nothing is left of the value, that the key is gone.
-    #[inline]
-    pub fn notify_change(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.events.noted.is_empty() {
-            return;
-        }
-        self.notify(class, event, db, key);
-        self.notify_if_gone(db, key);
-    }
-
-    /// Reports that a key is gone if nothing is left of its value.
-    #[inline]
-    pub fn notify_if_gone(&mut self, db: Db, key: &[u8]) {
-        if self.events.noted.contains(Class::Generic) && self.entry(db, key).is_none() {
-            self.notify(Class::Generic, "del", db, key);
-        }
-    }
-
-    /// Something has happened to these fields of a hash. Whoever may have removed the last one calls
-    /// [`Keyspace::notify_if_gone`] next.
-    #[inline]
-    pub fn notify_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
-        self.notify(Class::Hash, event, db, key);
-        self.events.name_fields(event, db, key, fields);
-    }
-
-    #[cold]
-    fn notify_after_replacing(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        let replaced = self.events.replaced.take_if(|(old_db, old_key, _)| {
-            class != Class::New && (*old_db, old_key.as_slice()) == (db, key)
-        });
-        let old = replaced.map(|(.., kind)| kind);
-        if STORES.contains(&event) {
-            self.notify_overwrite(db, key, old);
-        }
-        if self.events.noted.contains(class) {
-            self.events.note(class, event, db, key);
-        }
-        if MOVES.contains(&event) {
-            self.notify_overwrite(db, key, old);
-        }
-    }
-
-    fn notify_overwrite(&mut self, db: Db, key: &[u8], old: Option<&str>) {
-        let Some(old) = old else { return };
-        self.events.note(Class::Overwritten, "overwritten", db, key);
-        if self
-            .entry(db, key)
-            .is_some_and(|new| new.type_name() != old)
-        {
-            self.events
-                .note(Class::TypeChanged, "type_changed", db, key);
-        }
-    }
-}
-
 impl Events {
-    /// From now on events of those classes are recorded, until [`Events::take`].
+    /// Sets the classes of events to record for [`Events::take`].
     pub fn want(&mut self, classes: Classes) {
         self.wanted = classes;
-        self.noted = classes.and(self.heeded);
+        self.noted = classes.and(self.tracked);
     }
 
     /// The classes that [`Events::want`] set last.
@@ -351,10 +274,9 @@ impl Events {
         std::mem::take(&mut self.recorded)
     }
 
-    /// From now on the keys to which something of those classes happens are recorded, until
-    /// [`Events::take_touched`].
-    pub fn heed(&mut self, classes: Classes) {
-        self.heeded = classes;
+    /// Sets the classes of events whose keys are recorded for [`Events::take_touched`].
+    pub fn track_keys(&mut self, classes: Classes) {
+        self.tracked = classes;
         self.noted = classes.and(self.wanted);
     }
 
@@ -363,7 +285,8 @@ impl Events {
         std::mem::take(&mut self.touched)
     }
 
-    /// Whether databases were swapped or slots have left since the last call, while keys were heeded. Then any key may have changed.
+    /// Whether databases were swapped or slots moved away since the last call, while touched keys were being recorded. If so, any key may
+    /// have changed.
     pub fn take_swapped(&mut self) -> bool {
         std::mem::take(&mut self.has_swapped)
     }
@@ -374,7 +297,7 @@ impl Events {
         self.wanted.contains(Class::Called)
     }
 
-    /// A script calls a command.
+    /// Records a command called by a script.
     pub fn call(&mut self, db: Db, args: &[&[u8]]) {
         let mut text = Vec::new();
         for arg in args {
@@ -389,8 +312,7 @@ impl Events {
         });
     }
 
-    /// Marks the following events as caused by this client, or with 0 by none in particular. The id is the text of this one,
-    /// little-endian.
+    /// Marks the following events as caused by client `id`, or by no client if it is 0. The marker's text is the id, little-endian.
     pub fn mark_client(&mut self, id: u64) {
         self.recorded.push(Notice {
             class: Class::Called,
@@ -401,7 +323,7 @@ impl Events {
         });
     }
 
-    /// Records messages, whatever is wanted. `commands::messages` has the events.
+    /// Records published messages, regardless of the wanted classes. `engine::messages` defines the event names.
     pub fn publish(&mut self, event: &'static str, key: &[u8], text: Vec<u8>) {
         self.recorded.push(Notice {
             class: Class::Published,
@@ -413,8 +335,8 @@ impl Events {
     }
 
     #[cold]
-    fn note(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
-        if self.heeded.contains(class) {
+    pub(crate) fn note(&mut self, class: Class, event: &'static str, db: Db, key: &[u8]) {
+        if self.tracked.contains(class) {
             let last = self.touched.last();
             if last.is_none_or(|(last_db, last)| (*last_db, last.as_slice()) != (db, key)) {
                 self.touch(db, key);
@@ -425,13 +347,14 @@ impl Events {
         }
     }
 
-    /// Whether [`Events::replacing`] is to be called.
+    /// Whether `overwritten` or `type_changed` events are recorded. If so, the keyspace must call `replacing` when it removes or
+    /// overwrites a live value.
     #[inline]
     pub(crate) fn wants_overwrites(&self) -> bool {
         self.wanted.0 & OVERWRITES.0 != 0
     }
 
-    /// A key loses a live value of this type.
+    /// Records that a key loses a live value of type `kind`.
     #[cold]
     pub(crate) fn replacing(&mut self, db: Db, key: &[u8], kind: &'static str) {
         self.replaced = Some((db, key.to_vec(), kind));
@@ -446,7 +369,7 @@ impl Events {
         self.touched.push((db, key.to_vec()));
     }
 
-    /// A key that had expired is removed.
+    /// Records the removal of an expired key.
     #[inline]
     pub(crate) fn expired(&mut self, db: Db, key: &[u8]) {
         self.expired_keys += 1;
@@ -455,7 +378,7 @@ impl Events {
         }
     }
 
-    /// An empty list for [`Keyspace::notify_fields`].
+    /// An empty list, in which the caller collects the hash fields that an event is about, to pass them to `Keyspace::notify_fields`.
     #[inline]
     pub fn field_names(&self) -> FieldNames {
         let text = self.wanted.contains(Class::Fields).then(Vec::new);
@@ -463,13 +386,19 @@ impl Events {
     }
 
     #[inline]
-    fn name_fields(&mut self, event: &'static str, db: Db, key: &[u8], fields: FieldNames) {
+    pub(crate) fn name_fields(
+        &mut self,
+        event: &'static str,
+        db: Db,
+        key: &[u8],
+        fields: FieldNames,
+    ) {
         if let Some(text) = fields.text {
             self.record_with(Class::Fields, event, db, key, text);
         }
     }
 
-    /// These expired fields of a hash, if any, are removed.
+    /// Records the removal of expired hash fields, if there are any.
     #[inline]
     pub(crate) fn fields_expired(&mut self, db: Db, key: &[u8], fields: FieldNames) {
         if fields.count == 0 {
@@ -482,19 +411,19 @@ impl Events {
         self.name_fields("hexpired", db, key, fields);
     }
 
-    /// A hash is removed with its last expired field.
+    /// Records that a hash was removed together with its last expired field.
     pub(crate) fn emptied(&mut self, db: Db, key: &[u8]) {
         if self.wanted.contains(Class::Generic) {
             self.record(Class::Generic, "del", db, key);
         }
     }
 
-    /// Blocked clients are to look at all their keys again, as after a swap.
+    /// Makes blocked clients recheck all their keys, as after a swap.
     pub(crate) fn touch_all(&mut self) {
-        self.has_swapped |= !self.heeded.is_empty();
+        self.has_swapped |= !self.tracked.is_empty();
     }
 
-    /// A database is swapped with another one.
+    /// Records that a database was swapped with another.
     pub(crate) fn swapped(&mut self, db: Db) {
         self.touch_all();
         if self.wanted.contains(Class::Flushed) {
@@ -502,7 +431,7 @@ impl Events {
         }
     }
 
-    /// A key is there that was not.
+    /// Records the creation of a key.
     #[inline]
     pub(crate) fn new_key(&mut self, db: Db, key: &[u8]) {
         if self.wanted.contains(Class::New) {
@@ -542,6 +471,33 @@ impl Events {
     }
 }
 
+impl Entry<'_> {
+    /// Adds the field names of a hash whose fields have all expired.
+    pub(crate) fn list_fields(&self, names: &mut FieldNames) {
+        let form = Form::of(*self);
+        names.push_all(form.len(), |names| match form {
+            Form::Pairs(_) => unreachable!("these fields do not expire"),
+            Form::Triples(packed) => triples::iter(packed)
+                .for_each(|triple| triple.pair.0.with_bytes(|field| names.push(field))),
+            Form::Table(members) => members.iter().for_each(|member| names.push(member.key())),
+        });
+    }
+}
+
+impl Events {
+    /// Records the removal of an entry that is not live at `stamp`, because its key or all of its fields have expired.
+    pub(crate) fn entry_expired(&mut self, db: Db, entry: Entry<'_>, stamp: Timestamp) {
+        if entry.expires_at().is_some_and(|at| at <= stamp) {
+            self.expired(db, entry.key());
+        } else {
+            let mut fields = self.field_names();
+            entry.list_fields(&mut fields);
+            self.fields_expired(db, entry.key(), fields);
+            self.emptied(db, entry.key());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -569,7 +525,7 @@ mod tests {
     #[test]
     fn keys_that_are_touched_in_turn_do_not_pile_up() {
         let mut keyspace = ShardState::new(1);
-        keyspace.events.heed(Classes(Class::List as u32));
+        keyspace.events.track_keys(Classes(Class::List as u32));
         keyspace.notify(Class::List, "lpush", Db::default(), b"first");
         for key in [b"a", b"b"].repeat(MANY_TOUCHED) {
             keyspace.notify(Class::List, "lpush", Db::default(), key);

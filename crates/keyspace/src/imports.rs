@@ -1,81 +1,76 @@
 //! The progress of imports that replay another server's writes (format 2).
 //!
-//! It is replicated state beside the keys, so it changes in the same log entry as they do, and no `FLUSHALL` or `DBSIZE`
-//! of the source sees it. While an import runs, expired keys are invisible to clients but are not swept: the source may
-//! have extended them in writes that have not arrived yet.
-
-mod guards;
+//! The progress is replicated state outside the keys. It changes in the same log entry as the keys, but is not a key itself, so a
+//! `FLUSHALL` from the source does not erase it and `DBSIZE` does not count it. While an import runs, it *holds* expiry: expired keys
+//! are invisible to clients but are not removed, because the source may have extended their TTL in writes that have not arrived yet.
+//!
+//! The *importer* is the client process that reads the source server and sends its writes here in numbered batches.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use base::varint::{self, VarintError};
-use base::{Db, DbSet, Feature, PerDb, Timestamp};
+use base::varint::VarintError;
+use base::{Db, DbSet, Feature, PerDb, Timestamp, varint};
 
-pub(crate) use self::guards::Guards;
-use crate::ShardState;
+use crate::import_guards::{Guards, TEXT_BYTES_MAX, put_dbs, take_dbs};
 use crate::keyspace::Keyspace;
 
 /// A shard remembers this many imports, and forgets the least recently active one.
 const IMPORTS_MAX: usize = 16;
-/// Further reasons are counted under the last one.
+/// An import records this many distinct refusal reasons. Further reasons are counted together.
 const REASONS_MAX: usize = 32;
-/// Reasons and example keys are truncated to this.
-const TEXT_BYTES_MAX: usize = 200;
-/// An import remembers this many [`Gaps`]. The keys of earlier ones count as its own.
+/// An import remembers this many [`Gaps`], which are ranges of versions written by other clients. Keys with a version in a forgotten
+/// gap count as written by the import.
 const GAPS_MAX: usize = 1 << 16;
-/// Precedes the state of format 4, and again that of format 5, in place of the length of a name. No name is that long.
+/// In the encoding, this byte introduces the fields that format 4 added, and a second one those that format 5 added. It stands where
+/// the length of an import's name would, and no name is that long.
 const EXTENSION: u8 = 0x7f;
 
-/// Takes the place of a key in a report.
-const ERASED: &[u8] = b"(erased)";
 const EVICTED: &[u8] = b"keys that the target evicted (see maxmemory)";
 const CONFLICTS: &[u8] =
     b"keys that clients also wrote to at the target, so that they may differ (16 per shard are counted)";
-const EARLY_KEYS: &str =
-    "keys that expired early because the target's clock is ahead of this machine's";
-const EARLY_FIELDS: &str =
-    "hash fields that expired early because the target's clock is ahead of this machine's";
 
 /// One import on one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Import {
-    /// Identifies the only process whose batches are accepted; empty if there is none.
+    /// Identifies the importer process whose batches are accepted; empty if no importer is accepted.
     pub token: Vec<u8>,
     /// The number of the last applied batch.
     pub sequence: u64,
-    /// Where the source continues after that batch, in the importer's own encoding; empty if it cannot.
+    /// The source position at which to resume after that batch, in the importer's encoding; empty if it cannot resume.
     pub position: Vec<u8>,
     /// Expired keys are not swept before this time.
     pub held_until: Timestamp,
-    /// Something may have expired while it was not held, or slots have moved, so the source's later writes may not apply.
+    /// Set if expired keys may have been removed while the import did not hold expiry, or if slots have moved. The source's later
+    /// writes may then have a different effect here than at the source.
     pub is_stale: bool,
-    /// The databases that may hold keys which others wrote.
+    /// The databases that may hold keys written by other clients.
     pub foreign: DbSet,
-    /// By reason: how many commands were not applied, and the first one's key.
+    /// For each refusal reason: the number of commands that were not applied, and the key of the first.
     pub refusals: BTreeMap<Vec<u8>, (u64, Vec<u8>)>,
-    /// Of its last batch, unless that has ended it; format 5.
+    /// The progress of the last batch; `None` once the import has finished. Needs format 5.
     pub progress: Option<ImportProgress>,
-    /// The databases that it wrote to.
+    /// The databases that the import wrote to.
     written: DbSet,
-    /// The shard's change counter at its start, and after its last batch.
+    /// `began` is the shard's change counter at the start of the import, and `seen` is the counter after its last batch.
     began: u64,
     seen: u64,
-    /// The flush marks of the databases, and the earliest expiry, after its last batch.
+    /// For each database, the change counter at its last flush, as of the last batch. `next_expiry` is the shard's earliest expiry after
+    /// that batch.
     flushed: PerDb<u64>,
     next_expiry: Option<Timestamp>,
 }
 
-/// What the last batch of an unfinished import has shown.
+/// The progress reported by the last batch of an unfinished import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImportProgress {
-    /// When it was applied.
+    /// When the batch was applied.
     pub at: Timestamp,
-    /// The age of the source's oldest write that was still to come, if the importer has reported it.
+    /// The age of the oldest source write not yet imported, if the importer reported it.
     pub lag_millis: Option<u64>,
 }
 
 impl Import {
-    /// Whether a client has flushed a database that it wrote to.
+    /// Whether a client has flushed a database that the import wrote to.
     fn is_flushed(&self, keyspace: &Keyspace) -> bool {
         (self.written.iter()).any(|db| keyspace.versions.marks(db).1 != self.flushed[db])
     }
@@ -91,9 +86,10 @@ impl Import {
         *count += 1;
     }
 
-    /// Forgets what went wrong so far; all present keys count as older than the import.
+    /// Starts the import over: clears `refusals` and `is_stale`. All existing keys then count as older than the import.
     ///
-    /// If it `merges`, they also count as written by others: they may come from another source.
+    /// If `merges` is set, the import adds to existing data. Those keys also count as written by other clients, because they may come
+    /// from another source.
     pub fn restart(&mut self, keyspace: &Keyspace, merges: bool) {
         self.foreign
             .extend(keyspace.dbs().filter(|&db| merges && keyspace.len(db) > 0));
@@ -102,7 +98,8 @@ impl Import {
         self.began = keyspace.versions.changes();
     }
 
-    /// Before a batch: keeps, renews or drops the guard of this import. The conflicts of a dropped one become refusals.
+    /// Call before a batch. Ensures that this import has a guard, which detects other clients' writes to its keys, if `is_wanted`; with
+    /// `restarts`, a fresh one. Otherwise drops the guard, and adds the conflicts that it recorded to `refusals`.
     pub fn guard(&mut self, keyspace: &mut Keyspace, name: &[u8], is_wanted: bool, restarts: bool) {
         let (since, guards) = (keyspace.changes(), &mut keyspace.versions.guards);
         if restarts {
@@ -116,14 +113,14 @@ impl Import {
         }
     }
 
-    /// The databases that others have written to since the last batch.
+    /// The databases that other clients have written to since the last batch.
     pub fn written_since_end(&self, keyspace: &Keyspace) -> DbSet {
         let is_written = |db: &Db| keyspace.versions.marks(*db).0 > self.seen;
         keyspace.versions.dbs().filter(is_written).collect()
     }
 
-    /// Whether the version is from one of its completed batches since [`Import::restart`].
-    fn has_drawn(&self, version: u64, gaps: Option<&Gaps>) -> bool {
+    /// Whether `version` was assigned by a completed batch of this import since [`Import::restart`].
+    pub(crate) fn owns_version(&self, version: u64, gaps: Option<&Gaps>) -> bool {
         let next_gap = gaps.and_then(|it| it.get(it.partition_point(|gap| gap.1 < version)));
         self.began < version && version <= self.seen && next_gap.is_none_or(|gap| version <= gap.0)
     }
@@ -131,36 +128,38 @@ impl Import {
     /// Whether the key exists and was last changed before [`Import::restart`].
     pub fn predates(&self, keyspace: &Keyspace, db: Db, key: &[u8]) -> bool {
         let entry = keyspace.live(db, key, Timestamp::ZERO);
-        entry.is_some_and(|entry| keyspace.versions.whole(entry.version()) <= self.began)
+        entry.is_some_and(|entry| keyspace.versions.expand(entry.version()) <= self.began)
     }
 }
 
-/// Counters that an importer compares before and after its work (format 4). All replicas agree on them.
+/// Counters that an importer reads before and after an import, to learn whether keys were evicted meanwhile (format 4). All replicas
+/// agree on them.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Evictions {
     /// The number of evicted keys.
     pub count: u64,
-    /// The highest version among them.
+    /// The highest version of an evicted key.
     pub newest: u64,
-    /// How often slots have moved. They keep their versions, and leave their count behind.
+    /// The number of slot moves to or from this shard. A move makes the other two fields unreliable: keys take their versions along,
+    /// but the record of evictions stays on the source shard.
     pub moves: u64,
 }
 
-/// The versions that others drew between the batches of an import, as ascending ranges `(after, last)`.
+/// The versions assigned to other clients' writes between the batches of an import, as ascending ranges `(after, last)`.
 type Gaps = VecDeque<(u64, u64)>;
 
 /// The imports of a shard.
 #[derive(Default)]
 pub struct Imports {
-    by_name: BTreeMap<Vec<u8>, Import>,
-    /// Not part of [`Import`], which each batch copies.
-    gaps: BTreeMap<Vec<u8>, Gaps>,
-    /// Of all keys, whether an import runs or not.
+    pub(crate) by_name: BTreeMap<Vec<u8>, Import>,
+    /// The gaps of each import. They are not a field of [`Import`], because every batch clones its `Import`.
+    pub(crate) gaps: BTreeMap<Vec<u8>, Gaps>,
+    /// Covers all keys, whether or not an import is running.
     pub evictions: Evictions,
 }
 
 impl Imports {
-    /// The import of that name, updated with what others did since it was stored; a new one if there is none.
+    /// Returns the import `name`, updated with other clients' changes since it was stored, or a new import if there is none.
     pub fn get(&self, name: &[u8], keyspace: &Keyspace) -> Import {
         let mut import = self.by_name.get(name).cloned().unwrap_or_default();
         if import.is_flushed(keyspace) {
@@ -181,7 +180,7 @@ impl Imports {
         import
     }
 
-    /// Stores an import. The writes after `before` changes count as its own.
+    /// Stores an import. Writes after the change count `before` are attributed to it.
     pub(crate) fn store(
         &mut self,
         name: &[u8],
@@ -217,17 +216,17 @@ impl Imports {
         (keyspace.versions.guards).follow(|name| Some(self.by_name.get(name)?.written));
     }
 
-    /// A command of that import is about to use a key, which is a conflict if another client wrote it last.
+    /// Call before a command of the import `name` uses a key. Records a conflict if another client wrote the key last.
     pub fn note_use(keyspace: &mut Keyspace, name: &[u8], db: Db, key: &[u8]) {
         if keyspace.versions.guards.is_armed()
             && let Some(entry) = keyspace.live(db, key, Timestamp::ZERO)
         {
-            let version = keyspace.versions.whole(entry.version());
+            let version = keyspace.versions.expand(entry.version());
             keyspace.versions.guards.note_use(name, key, version);
         }
     }
 
-    /// The keys that both an import and another client wrote to, each after the reason under which it is listed.
+    /// The keys that both an import and another client wrote to, as pairs of a reason and a key.
     pub fn conflicts<'k>(
         keyspace: &'k Keyspace,
         name: &[u8],
@@ -238,7 +237,8 @@ impl Imports {
 
     /// The name and progress of each unfinished import, and the number of its refusals and conflicts.
     ///
-    /// One whose keys were flushed has the time zero. It is still listed, because a shard that had none of its keys cannot know that.
+    /// If a client has flushed the import's keys, its `ImportProgress::at` is zero. Such an import is reported this way and not left
+    /// out, because shards that held none of its keys cannot detect the flush, and still list it as running.
     pub fn unfinished<'i>(
         &'i self,
         keyspace: &'i Keyspace,
@@ -258,38 +258,33 @@ impl Imports {
         })
     }
 
-    /// Counts a live key that is about to be evicted; as a loss for a running import that was the last to write it.
+    /// Counts a live key that is about to be evicted. If a running import wrote the key last, the key is also counted in that import's
+    /// `refusals`.
     pub(crate) fn note_eviction(&mut self, keyspace: &Keyspace, db: Db, key: &[u8]) {
         let Some(entry) = keyspace.entry(db, key) else {
             return;
         };
-        let version = keyspace.versions.whole(entry.version());
+        let version = keyspace.versions.expand(entry.version());
         self.evictions.count += 1;
         self.evictions.newest = self.evictions.newest.max(version);
         for (name, import) in &mut self.by_name {
             if import.held_until > keyspace.stamp
                 && import.written.contains(db)
-                && import.has_drawn(version, self.gaps.get(name))
+                && import.owns_version(version, self.gaps.get(name))
             {
                 import.refuse(EVICTED, key);
             }
         }
     }
 
-    /// Drops the names of the keys that imports would report, and keeps their numbers.
-    pub fn erase_keys(state: &mut ShardState) {
-        state.keyspace.versions.guards.erase_keys();
-        let refusals = (state.imports.by_name.values_mut()).flat_map(|it| it.refusals.values_mut());
-        refusals.for_each(|(_, key)| *key = ERASED.to_vec());
-    }
-
-    /// No sweep removes anything before this time.
+    /// The end of the latest hold on expiry among all imports. The sweep of expired keys removes nothing before this time.
     pub fn expiry_held_until(&self) -> Timestamp {
         let holds = self.by_name.values().map(|import| import.held_until);
         holds.max().unwrap_or(Timestamp::ZERO)
     }
 
-    /// The shard's time is about to be set back to `now`. Keys that have expired by the wrong time still exist at the source.
+    /// Call before the shard's time is set back to `now`, after a wrong clock. Ends the expiry holds at `now`. Marks an import as stale
+    /// if keys may have expired under the wrong time, because those keys still exist at the source.
     pub(crate) fn end_holds(&mut self, keyspace: &Keyspace, now: Timestamp) {
         for import in self.by_name.values_mut() {
             import.is_stale |= import.next_expiry.is_some_and(|at| at <= keyspace.stamp);
@@ -297,10 +292,11 @@ impl Imports {
         }
     }
 
-    /// No importer can go on where it was. The position names the source, so newer formats keep it and mark it stale.
+    /// Call when slots move. Prevents all importers from resuming. Older formats clear each import's `position`. Newer ones keep it,
+    /// because it also identifies the source server, and set `is_stale` instead.
     pub(crate) fn invalidate(&mut self, keyspace: &mut Keyspace) {
         let format = keyspace.logged_format;
-        // Keys arrive with the versions of another shard.
+        // Drop the guards: they infer a key's last writer from its version, and arriving keys carry the versions of another shard.
         keyspace.versions.guards = Guards::default();
         self.evictions.moves += u64::from(format.has(Feature::ImportEvictions));
         for import in self.by_name.values_mut() {
@@ -312,7 +308,7 @@ impl Imports {
         }
     }
 
-    /// Empty if there is nothing to keep. Numbers and lengths are varints.
+    /// Encodes the imports and guards; empty if there is nothing to store. Numbers and lengths are varints.
     pub(crate) fn encode(&self, guards: &Guards) -> Vec<u8> {
         let mut encoded = Vec::new();
         let out = &mut encoded;
@@ -430,69 +426,4 @@ impl Imports {
         }
         Ok((imports, guards))
     }
-}
-
-impl Import {
-    /// Within [`ShardState::change_import`]: removes the expired keys that only this import holds. Its own keys and fields that
-    /// expire after `importer_time` count as lost.
-    pub fn settle(&mut self, state: &mut ShardState, name: &[u8], importer_time: Timestamp) {
-        let mut lost = BTreeMap::<&str, (u64, Vec<u8>)>::new();
-        for db in state.dbs().filter(|_| importer_time < state.stamp) {
-            let mut cursor = 0;
-            loop {
-                cursor = state.scan(db, cursor, 1000, importer_time, &mut |entry| {
-                    let (key, version) = (entry.key(), state.versions.whole(entry.version()));
-                    let fields = |at| Some(state.hash(db, key, at).ok()??.len());
-                    let reason = if !entry.is_live(state.stamp) {
-                        EARLY_KEYS
-                    } else if entry.may_have_field_expiry()
-                        && fields(state.stamp) < fields(importer_time)
-                    {
-                        EARLY_FIELDS
-                    } else {
-                        return;
-                    };
-                    if self.has_drawn(version, state.imports.gaps.get(name)) {
-                        let (count, least) = lost.entry(reason).or_insert((0, key.to_vec()));
-                        (*count, *least) = (*count + 1, key.min(least).to_vec());
-                    }
-                });
-                if cursor == 0 {
-                    break;
-                }
-            }
-        }
-        for (reason, (count, key)) in lost {
-            (0..count).for_each(|_| self.refuse(reason.as_bytes(), &key));
-        }
-        // The end of the batch renews the hold.
-        if let Some(stored) = state.imports.by_name.get_mut(name) {
-            stored.held_until = Timestamp::ZERO;
-        }
-        self.is_stale |= state.sweep(usize::MAX) > 0;
-    }
-}
-
-/// Above the bits of the standard databases: the set has extra ones.
-const HAS_EXTRA: u64 = 1 << Db::COUNT_MIN;
-
-/// The bits of the standard databases, or [`HAS_EXTRA`] and a byte string of all numbers.
-fn put_dbs(out: &mut Vec<u8>, dbs: DbSet) {
-    if dbs.has_extra() {
-        varint::put(out, HAS_EXTRA);
-        varint::put_bytes(out, &Vec::from_iter(dbs.iter().map(Db::number)));
-    } else {
-        varint::put(out, dbs.standard_bits().into());
-    }
-}
-
-fn take_dbs(bytes: &mut &[u8]) -> Result<DbSet, VarintError> {
-    Ok(match varint::take(bytes)? {
-        HAS_EXTRA => varint::take_bytes(bytes)?
-            .iter()
-            .copied()
-            .map(Db::new)
-            .collect(),
-        bits => DbSet::of_standard_bits(bits as u16),
-    })
 }

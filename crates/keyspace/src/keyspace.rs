@@ -1,4 +1,17 @@
-//! The keyspace and how it is read.
+//! [`Keyspace`] and its read methods.
+
+mod budget;
+pub(crate) mod cold_reads;
+pub(crate) mod collections;
+pub(crate) mod distinct;
+mod eviction;
+mod field_expiry;
+mod notify;
+pub(crate) mod prefetch;
+pub(crate) mod probes;
+mod rollback;
+pub(crate) mod watch;
+mod write;
 
 use std::sync::atomic::AtomicUsize;
 
@@ -6,78 +19,79 @@ use base::defrag::{Cursor, Defrag, Pick};
 use base::spare::Spare;
 use base::{Db, DbSet, Feature, Format, PerDb, Rng, Slot, Timestamp};
 
+use crate::database::Database;
+use crate::disk::Tier;
+use crate::entry::{Entry, Item};
 use crate::events::Events;
 use crate::memory::budget::Budget;
 use crate::memory::eviction::Eviction;
 use crate::metrics::Lookups;
-use crate::snapshot::Snapshot;
-use crate::tables::database::Database;
-use crate::tables::entry::{Entry, Item};
+use crate::snapshot_writer::Snapshot;
 use crate::tables::hasher::Hasher;
-use crate::tier::Tier;
-use crate::types::limits::Limits;
 use crate::undo::Undo;
+use crate::values::limits::Limits;
 use crate::versions::Versions;
 
 /// The keys and values of a shard, in all slots and databases. It is one part of a [`ShardState`](crate::ShardState).
 pub struct Keyspace {
     pub(crate) hasher: Hasher,
     pub(crate) stamp: Timestamp,
-    /// See [`Keyspace::time_limit`]. Not part of the state: each entry sets it.
+    /// See [`Keyspace::time_limit`]. Not replicated: each log entry sets it.
     pub(crate) time_limit: Option<Timestamp>,
-    /// Not part of the state: each entry sets it.
+    /// See [`Keyspace::format`]. Not replicated: each log entry sets it.
     pub(crate) format: Format,
-    /// That of the last entry, also between entries. Not part of the state.
+    /// The format of the last log entry, also between entries. Not replicated.
     pub(crate) logged_format: Format,
     /// See [`Keyspace::is_applying`].
     pub(crate) is_applying: bool,
     pub(crate) databases: PerDb<Database>,
-    /// The number of the last snapshot, modulo 256. Entries that it has written, or that are newer,
-    /// carry it.
+    /// The number (*epoch*) of the last snapshot that began, modulo 256. An entry carries this number once that snapshot has written
+    /// it, or if the entry was created after the snapshot began.
     pub(crate) epoch: u8,
-    /// How many numbers of snapshots entries may carry beside `epoch`.
+    /// The number of snapshots begun since the last one completed. That many earlier epochs may still occur in entries.
     pub(crate) stale_epochs: u8,
     pub(crate) snapshot: Option<Box<Snapshot>>,
-    /// Flushed databases that a snapshot has kept and needs no more; each new stamp frees a bit.
+    /// Flushed databases that a snapshot no longer needs. Each log entry frees a part of them.
     pub(crate) leftovers: Vec<Database>,
     /// Large values that were removed, for [`Keyspace::take_discarded`].
     pub(crate) discarded: Vec<Item>,
-    /// What those take that were removed by entries.
+    /// The memory of the values that commands have added to `discarded`. It is limited to about `DISCARDED_BYTES`.
     pub(crate) discarded_bytes: usize,
-    /// As the settings say.
+    /// Derived from the settings.
     pub(crate) limits: Limits,
-    /// Likewise.
+    /// Derived from the settings.
     pub(crate) eviction: Eviction,
-    /// Commands that may add something are refused.
+    /// Derived from the settings.
+    pub(crate) schemas: crate::schemas::Schemas,
+    /// Whether commands that may add data are refused.
     pub(crate) full: bool,
-    /// Not part of the state: each entry sets it.
+    /// Not replicated: each log entry sets it.
     pub(crate) budget: Budget,
-    /// Not part of the state. See [`Keyspace::set_free_memory`].
+    /// The memory that the node had left below its hard limit at the last measurement. Not replicated.
     pub(crate) free_memory: AtomicUsize,
-    /// Not part of the state. See [`Keyspace::set_busy_memory`].
+    /// The node's memory that is only temporarily in use, by running snapshots and recent requests. Not replicated.
     pub(crate) busy_memory: AtomicUsize,
-    /// Not part of the state. See [`Keyspace::share_spare`].
+    /// The account of free memory that all shards of the node share. Not replicated.
     pub(crate) spare: std::sync::OnceLock<Spare>,
-    /// Not part of the state. Data beyond this size is taken from `free_memory`.
+    /// The `data_bytes` when `free_memory` was measured. Any growth since then is subtracted from `free_memory`. Not replicated.
     pub(crate) measured_data_bytes: AtomicUsize,
-    /// Not part of the state: decided before each command.
+    /// Whether the budget refuses commands that may add data. Not replicated: it is decided before each command.
     pub(crate) is_over_budget: bool,
-    /// Not part of the state: each entry takes it. See [`Keyspace::take_scheduled_fields`].
+    /// The number of hash field expiries set since the last `take_scheduled_fields`. Not replicated: each log entry resets it.
     pub(crate) scheduled_fields: usize,
     /// The memory that prepared transactions have reserved. Budgets count it as used.
     pub(crate) reserved_bytes: usize,
     pub(crate) versions: Versions,
-    /// Not part of the state.
+    /// See [`Keyspace::loaded_at`]. Not replicated.
     pub(crate) loaded_at: Timestamp,
     pub(crate) undo: Undo,
-    /// Not part of the state.
+    /// The recorded keyspace events. Not replicated.
     pub events: Events,
-    /// Not part of the state.
+    /// The state of tiering, through which values on disk are read. Not replicated.
     pub tier: Tier,
 }
 
-/// What was removed and is large. Dropping it frees the memory, which takes long where much was there; it
-/// may be sent to another thread for that.
+/// Large removed data. Dropping it frees the memory, which can take long, so it may be sent to another thread first.
 #[derive(Default)]
 pub struct Discarded {
     pub(crate) _databases: Vec<Database>,
@@ -86,18 +100,18 @@ pub struct Discarded {
 }
 
 impl Discarded {
-    /// The number of values that it holds.
+    /// The number of discarded values.
     pub fn objects(&self) -> usize {
         self._databases.iter().map(Database::len).sum::<usize>() + self._values.len()
     }
 
-    /// Takes over what another one holds, or frees that now if it already holds much: a script that fills and flushes in
-    /// a loop must not keep every generation.
+    /// Takes over the data of `other`. If `self` already holds a lot, frees `other` now instead: otherwise a script that fills and
+    /// flushes a database in a loop would keep all the flushed data in memory.
     pub fn join(&mut self, mut other: Discarded) {
         const DATABASES_MAX: usize = 2 * Db::COUNT_MIN;
         other._databases.retain(|database| database.len() > 0);
         let held: usize = self._databases.iter().map(Database::data_bytes).sum();
-        if held > crate::write::DISCARDED_BYTES || self._databases.len() > DATABASES_MAX {
+        if held > DISCARDED_BYTES || self._databases.len() > DATABASES_MAX {
             return;
         }
         let Discarded {
@@ -113,19 +127,18 @@ impl Discarded {
 
 const _: () = {
     const fn is_send_and_sync<T: Send + Sync>() {}
-    is_send_and_sync::<crate::ShardState>();
     is_send_and_sync::<Discarded>();
     is_send_and_sync::<Entry<'_>>();
 };
 
-/// A SCAN cursor is a slot and this many of the first bits of a hash. All in all it has 53 bits, for
-/// some clients keep cursors in a double.
+/// A SCAN cursor is a slot followed by this many leading bits of a hash. It has 53 bits in total, because some clients keep cursors in a
+/// double.
 pub(crate) const CURSOR_HASH_BITS: u32 = 39;
 
-/// After this many draws of expired keys, [`Keyspace::random`] takes the next live one.
+/// After this many random picks of expired keys, [`Keyspace::random`] returns the next live key.
 const RANDOM_DRAWS: u64 = 64;
 
-/// The expiries of so many keys stand for those of a database.
+/// The number of keys sampled for the average TTL of a database.
 const TTL_SAMPLE: usize = 1000;
 
 impl Keyspace {
@@ -146,6 +159,7 @@ impl Keyspace {
             discarded_bytes: 0,
             limits: Limits::default(),
             eviction: Eviction::default(),
+            schemas: crate::schemas::Schemas::default(),
             full: false,
             budget: Budget::UNLIMITED,
             free_memory: AtomicUsize::new(usize::MAX),
@@ -163,43 +177,46 @@ impl Keyspace {
         }
     }
 
-    /// The format whose semantics commands follow: that of the entry being applied, and the latest between entries.
+    /// The log format whose semantics commands follow: the format of the entry being applied, or the latest format between entries.
     pub fn format(&self) -> Format {
         self.format
     }
 
-    /// The format of the last entry; the latest before the first one.
+    /// The format of the last log entry; the latest format if there has been none.
     pub fn logged_format(&self) -> Format {
         self.logged_format
     }
 
-    /// Whether an entry has begun and not ended, so that commands must have the same results on all replicas.
+    /// Whether a log entry is being applied, so that commands must have the same results on all replicas.
     pub fn is_applying(&self) -> bool {
         self.is_applying
     }
 
-    /// The shard's time: the latest stamp of an entry, or of a transaction or move that it has taken part in. Part of the state.
+    /// The shard's time: the latest timestamp of a log entry, or of a transaction or slot move that the shard took part in. It is
+    /// replicated, and writes evaluate expiry at this time.
     pub fn stamp(&self) -> Timestamp {
         self.stamp
     }
 
-    /// The stamp of the snapshot that it was loaded from, which is the access time of the keys that were not used since.
+    /// The timestamp of the snapshot that the keyspace was loaded from. Snapshots store no access times, so loaded keys start with this
+    /// one.
     pub fn loaded_at(&self) -> Timestamp {
         self.loaded_at
     }
 
-    /// During a [correction](crate::ShardState::correct_time): a later time stems from a wrong clock.
+    /// While a log entry [corrects the shard's time](crate::ShardState::correct_time), the latest plausible time. Any later time must
+    /// have come from a wrong clock. `None` in other entries.
     pub fn time_limit(&self) -> Option<Timestamp> {
         self.time_limit
     }
 
-    /// Whether that time is after the [limit](Keyspace::time_limit).
+    /// Whether `time` is after the [limit](Keyspace::time_limit).
     pub fn is_ahead(&self, time: Timestamp) -> bool {
         self.time_limit.is_some_and(|limit| time > limit)
     }
 
-    /// Takes over the time of another shard if that is later, so that no later command runs at an earlier time than a write
-    /// that it can see. Format 2 keeps the clocks of shards apart.
+    /// Advances the shard's time to `time`, which is that of another shard, if it is later. This ensures that no command runs at an
+    /// earlier time than a write that it can see. Does nothing in format 2, where each shard's time is independent.
     pub fn catch_up(&mut self, time: Timestamp) {
         if self.format.has(Feature::SharedTime) && !self.is_ahead(time) {
             self.raise_stamp(time);
@@ -212,10 +229,11 @@ impl Keyspace {
         self.stamp = new;
     }
 
-    /// An entry with that stamp begins. The shard's time stays if it has [caught up](Keyspace::catch_up) with a later one.
+    /// Starts a log entry with timestamp `stamp`. The shard's time stays unchanged if it has [caught up](Keyspace::catch_up) with a later
+    /// time.
     pub fn set_stamp(&mut self, stamp: Timestamp) {
         self.raise_stamp(stamp);
-        // Nobody has taken them: then whoever writes on frees them.
+        // Free the discarded values that the caller has not collected.
         self.discarded.clear();
         self.discarded_bytes = 0;
         if let Some(database) = self.leftovers.last_mut()
@@ -225,8 +243,8 @@ impl Keyspace {
         }
     }
 
-    /// The large values that were removed since the last call, for the caller to drop where that
-    /// delays nobody. What is not taken is dropped at the next stamp.
+    /// Returns the large values removed since the last call, for the caller to drop off the request path. Values that are not collected are
+    /// dropped at the next log entry.
     pub fn take_discarded(&mut self) -> Option<Discarded> {
         self.discarded_bytes = 0;
         (!self.discarded.is_empty()).then(|| Discarded {
@@ -248,15 +266,15 @@ impl Keyspace {
         database.len() == 0 && database.memory_used() > 0 && self.snapshot.is_none()
     }
 
-    /// The deleted data that snapshots no longer need, which otherwise only later entries would free, and the tables of empty
-    /// databases.
+    /// Returns memory for the caller to free: the deleted data that snapshots no longer need, and the tables of empty databases.
+    /// Without this call, that data is freed only bit by bit as log entries are applied, so an idle shard would keep it.
     pub fn take_leftovers(&mut self) -> Discarded {
         let mut discarded = self.take_discarded().unwrap_or_default();
         discarded._databases.append(&mut self.leftovers);
         for db in self.dbs().collect::<DbSet>().iter() {
             if self.is_emptied(db) {
                 let mut emptied = self.databases.take(db);
-                // Without these notes, the indexes would take it for a flush.
+                // Keep the set of changed keys, or the indexes would treat this as a flush.
                 if let Some(changed) = emptied.changed.take() {
                     self.databases[db].changed = Some(changed);
                 }
@@ -271,7 +289,7 @@ impl Keyspace {
         self.limits.databases
     }
 
-    /// The databases in use, in ascending order. Replicas differ in which empty ones are among them.
+    /// The databases in use, in ascending order. Replicas differ in which empty databases are included.
     pub fn dbs(&self) -> impl Iterator<Item = Db> {
         self.databases.dbs()
     }
@@ -286,16 +304,17 @@ impl Keyspace {
         &mut self.databases[db]
     }
 
-    /// One [step](Cursor::step) over the allocations of keys and values. It changes only addresses, and loads nothing.
+    /// Continues defragmentation at `cursor`: visits about `visits` allocations of keys and values, and reallocates those that `pick`
+    /// selects. Returns true at the end of the keyspace. Changes only addresses, and loads nothing from disk.
     pub fn defrag(&mut self, cursor: &mut Cursor, visits: usize, pick: Pick<'_>) -> bool {
         let dbs: Vec<Db> = self.databases.dbs().collect();
-        let mut pick = |address, bytes| pick(address, crate::memory::size_class(bytes));
+        let mut pick = |address, bytes| pick(address, crate::allocation::size_class(bytes));
         cursor.step(visits, &mut pick, |walk| {
             walk.each(dbs.len(), |walk, at| self.databases[dbs[at]].defrag(walk));
         })
     }
 
-    /// The entry of a key for a read, unless it expires at or before `now`. It counts among the [`Lookups`].
+    /// Looks up a key for a read; `None` if it expires at or before `now`. Counts in [`Lookups`].
     #[inline]
     pub fn get(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
         let entry = self.live(db, key, now);
@@ -303,12 +322,12 @@ impl Keyspace {
         entry
     }
 
-    /// The entry of a key at the stamp, for a write.
+    /// Looks up a key for a write, at the shard's time.
     pub fn entry(&self, db: Db, key: &[u8]) -> Option<Entry<'_>> {
         self.live(db, key, self.stamp)
     }
 
-    /// The entry of a key at that time, without counting the lookup.
+    /// Looks up a key at `now`, without counting the lookup.
     #[inline(always)]
     pub fn live(&self, db: Db, key: &[u8], now: Timestamp) -> Option<Entry<'_>> {
         let entry = self
@@ -317,34 +336,34 @@ impl Keyspace {
         entry.is_live(now).then_some(entry)
     }
 
-    /// Whether the stamp tells of every key and hash field of a database whether it has expired by `now`. What has not
-    /// expired by the stamp but has by then is gone or not as the next entry's stamp will say, and until
-    /// then nobody may be told either. May say no where the stamp does tell.
+    /// Whether `db` is *settled* at `now`: no key or hash field expires between the shard's time and `now`. If one does, a read at
+    /// `now` cannot know whether it is gone, because the next log entry may carry a timestamp before or after that expiry. The read
+    /// must then wait for that entry. May return false conservatively.
     #[inline(always)]
     pub fn is_settled(&self, db: Db, now: Timestamp) -> bool {
         let earliest = self.database(db).next_expiry();
         now <= self.stamp || earliest.is_none_or(|expires_at| expires_at > now)
     }
 
-    /// The same of one key, exactly.
+    /// Like [`Keyspace::is_settled`], but exact and for one key.
     pub fn is_key_settled(&self, db: Db, key: &[u8], now: Timestamp) -> bool {
         let is_settled =
             |entry: Entry<'_>| entry.is_live(now) && !self.has_unsettled_field(entry, now);
         self.is_settled(db, now) || self.entry(db, key).is_none_or(is_settled)
     }
 
-    /// The SCAN cursor from which a walk visits that slot and what comes after it.
+    /// The SCAN cursor that starts at `slot`.
     pub const fn cursor_at(slot: Slot) -> u64 {
         (slot.index() as u64) << CURSOR_HASH_BITS
     }
 
-    /// The last SCAN cursor from which a walk visits that key. It is the same on all shards.
+    /// The highest SCAN cursor from which a scan still visits `key`. It is the same on all shards.
     pub fn cursor_of(&self, key: &[u8]) -> u64 {
         let place = self.hasher.place(key);
         Keyspace::cursor_at(place.slot) | place.hash >> (u64::BITS - CURSOR_HASH_BITS)
     }
 
-    /// The slot in which a SCAN cursor goes on; `None` for one that no walk gives.
+    /// The slot at which a SCAN cursor resumes; `None` for an invalid cursor.
     pub const fn slot_of_cursor(cursor: u64) -> Option<Slot> {
         let slot = cursor >> CURSOR_HASH_BITS;
         if slot < Slot::COUNT as u64 {
@@ -366,9 +385,8 @@ impl Keyspace {
         }
     }
 
-    /// An entry of a database, each with the same chance for a uniform `random`; none only if the
-    /// database has no live key. Where most keys have expired, live ones behind long runs of
-    /// expired ones have a greater chance.
+    /// Picks a random entry, uniformly for a uniform `random`; `None` only if the database has no live key. If most keys have expired, live
+    /// keys that follow long runs of expired ones are more likely.
     pub fn random(&self, db: Db, random: u64, now: Timestamp) -> Option<Entry<'_>> {
         let database = self.database(db);
         let keys = database.len() as u64;
@@ -398,21 +416,26 @@ impl Keyspace {
             .find(|entry| entry.is_live(now))
     }
 
-    /// The number of keys, with those that have expired and wait for the sweep.
+    /// The number of keys, including expired keys that are not swept yet.
     pub fn len(&self, db: Db) -> usize {
         self.database(db).len()
     }
 
-    /// How many of them have an expiry.
+    /// The number of keys that have an expiry.
     pub fn expiring_len(&self, db: Db) -> usize {
         self.database(db).expiring_len()
     }
 
-    /// The average time that keys with an expiry have left, in milliseconds: exactly for few of them, and of those in
-    /// the first slots, which are as good as any others, for many.
+    /// The average TTL of the keys with an expiry, in milliseconds. An expired key counts as 0: while one is stored, the average of
+    /// many keys is sampled from the first slots.
     pub fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
+        let database = self.database(db);
+        if database.earliest().is_none_or(|at| at >= now) {
+            let average = database.average_expiry().unwrap_or(now);
+            return average.millis().saturating_sub(now.millis());
+        }
         let (mut count, mut sum) = (0, 0_u128);
-        for (_, table) in self.database(db).slots_from(0) {
+        for (_, table) in database.slots_from(0) {
             for expires_at in table.expiries() {
                 count += 1;
                 sum += expires_at.since(now).as_millis();
@@ -424,13 +447,15 @@ impl Keyspace {
         u64::try_from(sum / (count.max(1) as u128)).unwrap_or(u64::MAX)
     }
 
-    /// The part of [`memory_used`](crate::ShardState::memory_used) that is deleted or overwritten, and only kept for a snapshot or not freed since.
+    /// The part of [`memory_used`](crate::ShardState::memory_used) that holds deleted or overwritten data, kept for a snapshot or not yet
+    /// freed.
     pub fn retained_bytes(&self) -> usize {
         let leftovers: usize = self.leftovers.iter().map(Database::memory_used).sum();
         leftovers + self.snapshot.as_deref().map_or(0, Snapshot::memory_used)
     }
 
-    /// The earliest `expires_at` among all keys and hash fields, leaving out those that no sweep will remove.
+    /// The earliest `expires_at` among all keys and hash fields. Keys that expire in the year 2527 or later are left out, because the
+    /// expiry index cannot hold them.
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.databases
             .values()
@@ -447,7 +472,10 @@ impl Keyspace {
     }
 }
 
-/// A well-mixed function of `value`.
+/// Scrambles `value` into a pseudo-random number.
 pub(crate) fn mixed(value: u64) -> u64 {
     Rng::new(value).draw()
 }
+
+/// The most removed data that may wait to be freed on another thread.
+const DISCARDED_BYTES: usize = 64 << 20;

@@ -1,7 +1,17 @@
 //! The locks and staged commands of transactions that span shards, and their decisions.
 //!
-//! All of it is replicated state. Transactions stand in the order of their arrival, and one is *granted* when no earlier one
-//! conflicts with it. A lock covers a key's name in all databases; that of a move covers a range of slots. See ADR 31 and ADR 39.
+//! All of this is replicated state. Transactions queue in order of arrival, and a transaction is *granted* its locks when no earlier
+//! one conflicts with it. A lock covers a key name in all databases; the lock of a slot move covers a range of slots. See ADR 31 and
+//! ADR 39.
+//!
+//! # Terms
+//! - A *holder* is a transaction that holds or awaits locks here, and its *claim* is the set of those locks.
+//! - A transaction is decided either by one participant, its *home* shard, or by *votes*: each participant stages its commands and
+//!   votes to commit, and the first one that runs them decides.
+//! - If the coordinator dies, recovery *seals* the transaction on each shard, so that a late request from the coordinator cannot commit
+//!   it.
+//! - A *batch* is one transaction that carries the requests of many clients. Each request is an atomic *unit*. A batch locks keys by
+//!   their hashes, and such a lock is a *mark*.
 
 mod marks;
 mod records;
@@ -12,20 +22,22 @@ use std::sync::Arc;
 
 use base::{ShardId, Slot, SlotRange, Timestamp, varint};
 
-pub use marks::KeyMark;
-use marks::Marks;
+use self::marks::Marks;
 
-/// The most that a transaction reserves, so that no sum overflows.
+pub use marks::KeyMark;
+
+/// The most memory that a transaction may reserve, so that no sum overflows.
 pub const RESERVED_BYTES_MAX: u64 = 1 << 40;
 
-/// Names one attempt of a transaction.
+/// Identifies one attempt of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransactionId {
-    /// Random; also the seed of the transaction's commands.
+    /// A random number, which is also the RNG seed of the transaction's commands.
     pub nonce: u64,
-    /// The shard whose log decides it, unless all participants [vote](Vote).
+    /// The shard whose log decides the transaction, unless all participants [vote](Vote).
     pub home: ShardId,
-    /// A shard that can decide it accepts it only if this is at least its [`Locks::epoch`].
+    /// The deciding shard's [`Locks::epoch`] as the coordinator knew it. If that shard's epoch is higher by now, it refuses the
+    /// transaction.
     pub epoch: u64,
 }
 
@@ -37,7 +49,7 @@ impl TransactionId {
         }
     }
 
-    /// Takes one from the front.
+    /// Decodes an id from the front of `bytes`.
     pub fn decode(bytes: &mut &[u8]) -> Option<TransactionId> {
         Some(TransactionId {
             nonce: number(bytes)?,
@@ -50,9 +62,9 @@ impl TransactionId {
 /// How a key is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Mode {
-    /// Others may read it.
+    /// Other transactions may read the key.
     Shared = 1,
-    /// Others may neither read nor write it.
+    /// Other transactions may neither read nor write the key.
     Exclusive = 2,
 }
 
@@ -67,15 +79,15 @@ impl Mode {
 pub struct Claim {
     keys: BTreeMap<Vec<u8>, Mode>,
     all: Option<Mode>,
-    /// Slots that are about to leave the shard. Their lock is exclusive, and the only one of its claim.
+    /// For a slot move: the slots that are about to leave the shard. They are locked exclusively, and `keys` and `all` are empty.
     slots: Option<SlotRange>,
 }
 
-/// In an encoded claim, this stands in the place of the mode for all keys if a range of slots follows.
+/// The first byte of an encoded claim is normally the mode of `Claim::all`. This value means instead that a range of slots follows.
 const OF_SLOTS: u8 = 3;
 
 impl Claim {
-    /// The claim of a move on its source.
+    /// The claim of a slot move on its source shard.
     pub fn of_slots(range: SlotRange) -> Claim {
         Claim {
             slots: Some(range),
@@ -97,7 +109,7 @@ impl Claim {
         other.locks().for_each(|(key, mode)| self.add(key, mode));
     }
 
-    /// Whether it includes that lock.
+    /// Whether the claim includes the given lock.
     pub fn covers(&self, key: Option<&[u8]>, mode: Mode) -> bool {
         let of_key = key.and_then(|key| self.keys.get(key).copied());
         self.all.max(of_key) >= Some(mode)
@@ -128,7 +140,7 @@ impl Claim {
         }
     }
 
-    /// Takes one from the front.
+    /// Decodes a claim from the front of `bytes`.
     pub fn decode(bytes: &mut &[u8]) -> Option<Claim> {
         if let Some(rest) = bytes.strip_prefix(&[OF_SLOTS]) {
             *bytes = rest;
@@ -157,34 +169,38 @@ impl Claim {
 pub struct Holder {
     /// The transaction.
     pub id: TransactionId,
-    /// The stamp at its arrival, unless a seal has raised it. No key that expires later is swept while it is here.
+    /// The shard's time when the transaction arrived. The transaction may run at that time, so keys that expire after it are not swept
+    /// while the holder exists. Sealing raises it to just before the first expiry among the transaction's own keys.
     pub since: Timestamp,
-    /// A leader that has seen it for this many ms resolves it.
+    /// A leader starts recovery of the transaction after seeing it for this many milliseconds.
     pub timeout_ms: u64,
-    /// How often its coordinator has shown that it is alive. Each time restarts the timeout.
+    /// The number of heartbeats from the coordinator. Each one restarts the timeout.
     pub renewals: u64,
-    /// Its locks.
+    /// The locks held or requested.
     pub claim: Claim,
-    /// The commands that its commit runs, in their log encoding.
+    /// The commands to run on commit, in their log encoding.
     pub staged: Arc<[u8]>,
-    /// The data that they are expected to add. Memory limits count it as used.
+    /// The data that the staged commands are expected to add. Memory limits count it as used.
     pub reserved_bytes: usize,
-    /// Present if any participant can decide the transaction, and not only its home.
+    /// Present if any participant can decide the transaction, not only its home shard.
     pub vote: Option<Vote>,
 }
 
-/// This shard's vote for a transaction. The default is that of one that has only queued for locks.
+/// This shard's vote for a transaction. The default describes a transaction that has only queued for locks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     /// All participants.
     pub shards: Vec<ShardId>,
-    /// Recovery has begun, so the coordinator can no longer decide here.
+    /// Whether recovery has begun, so the coordinator can no longer decide on this shard.
     pub is_sealed: bool,
-    /// The latest time that the shard was [set back](crate::ShardState::correct_time) from since it voted; else zero.
+    /// If the shard's time was [set back](crate::ShardState::correct_time) after the vote, the highest time that it had before;
+    /// otherwise zero. Keys that expired by then must stay expired when the transaction runs.
     pub set_back_from: Timestamp,
-    /// For a batch: which of its units each staged command belongs to, and its receipts.
+    /// For a batch: the encoded number of the unit that each staged command belongs to. Also holds the batch's *receipts*: extra
+    /// transaction ids for the units that other nodes forwarded to the batch's coordinator. The shard records the outcome of those units
+    /// under these ids, so that their senders can learn it if the coordinator fails.
     pub units: Vec<u8>,
-    /// For a batch: its locks.
+    /// For a batch: the hashed key locks.
     pub marks: Vec<KeyMark>,
 }
 
@@ -196,7 +212,7 @@ impl Vote {
 }
 
 impl Holder {
-    /// Whether it is prepared and may write a key. It may have committed on another shard already.
+    /// Whether the transaction is prepared and may write a key. It may have committed on another shard already.
     pub fn is_writing(&self) -> bool {
         let marks = self.marks().iter().map(|mark| mark.mode());
         let mut modes = self.claim.locks().map(|(_, mode)| mode).chain(marks);
@@ -208,7 +224,7 @@ impl Holder {
         self.vote.as_ref().is_some_and(|vote| vote.is_sealed)
     }
 
-    /// The highest shard that may decide it.
+    /// The highest-numbered shard among those that may decide the transaction.
     pub fn last_shard(&self) -> ShardId {
         let voters = self.vote.iter().flat_map(|vote| &vote.shards);
         voters.copied().fold(self.id.home, ShardId::max)
@@ -224,36 +240,37 @@ impl Holder {
 pub struct Decision {
     /// The time at which the transaction's commands run.
     pub time: Timestamp,
-    /// The other participants, and after a [`Vote`] this one too.
+    /// The other participants. If the transaction was decided by [`Vote`]s, the list includes this shard too.
     pub shards: Vec<ShardId>,
-    /// After a vote: the units of a batch that do not run.
+    /// `Some` if the transaction was decided by votes. For a batch, holds the ranges of units that were refused and do not run.
     pub skipped: Option<Vec<Range<u32>>>,
 }
 
-/// Keeps transactions away from the shards that a resize removes.
+/// Keeps transactions off the shards that a resize removes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardLimit {
-    /// The task of the resize that set it. Only later ones replace it.
+    /// The number of the resize task that set the limit. Only a later task replaces it.
     pub number: u64,
-    /// Transactions may involve the shards below this one.
+    /// Transactions may involve only shards with a lower number.
     pub shards: u32,
 }
 
-/// See the module.
+/// The lock table and the commit decisions of a shard.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Locks {
-    /// By position of arrival. Positions only order the holders: snapshots do not keep them.
+    /// The holders, by position of arrival. Positions only order the holders, and are not stored in snapshots.
     holders: BTreeMap<u64, Holder>,
     positions: BTreeMap<TransactionId, u64>,
     by_key: BTreeMap<Vec<u8>, BTreeMap<u64, Mode>>,
     of_all: BTreeMap<u64, Mode>,
     of_slots: BTreeMap<u64, SlotRange>,
     marks: Marks,
-    /// How many decisions with votes were forgotten without their coordinator.
+    /// How many decisions of transactions with votes were dropped without their coordinator's acknowledgement. See `Locks::generation`.
     pub(crate) swept: u64,
-    /// The decisions that are not forgotten yet.
+    /// The decisions that have not been dropped yet.
     pub decisions: BTreeMap<TransactionId, Decision>,
-    /// Raised when a transaction is aborted for its coordinator, so that a late request cannot commit it.
+    /// Transactions whose id has a lower epoch are refused. Raised when recovery aborts a transaction in its coordinator's absence, so
+    /// that a delayed request cannot commit it after all.
     pub epoch: u64,
     /// `None` until the first resize.
     pub limit: Option<ShardLimit>,
@@ -266,19 +283,20 @@ impl Locks {
         locks
     }
 
-    /// Changes whenever the shard may have lost a decision that its coordinator still asks for.
+    /// A number that changes whenever the shard may have dropped a decision that a coordinator still needs. A coordinator learns it
+    /// with the shard's vote. If it is the same later, a missing decision means that the transaction did not commit here.
     pub fn generation(&self) -> u64 {
         let resizes = self.limit.map_or(0, |limit| limit.number);
         self.swept.wrapping_add(resizes << 32)
     }
 
-    /// The lock of a key, for a batch.
+    /// The hashed lock with which a batch would lock `key` in `mode`. Locks nothing.
     #[inline]
     pub fn mark(&self, key: &[u8], mode: Mode) -> KeyMark {
         self.marks.of(key, mode)
     }
 
-    /// Whether no transaction conflicts with the mark of that key.
+    /// Whether a batch may take `mark`, its lock on `key`: no transaction holds or awaits a conflicting lock.
     #[inline]
     pub fn may_mark(&self, key: &[u8], mark: KeyMark) -> bool {
         let is_unclaimed =
@@ -289,7 +307,8 @@ impl Locks {
         }
     }
 
-    /// Sets [`Vote::is_sealed`], and [`Holder::since`] to `horizon`.
+    /// Seals a transaction that has a vote: sets [`Vote::is_sealed`]. Also raises [`Holder::since`] to `horizon`, so that keys which
+    /// expire by then can be swept although the transaction is still undecided.
     pub fn seal(&mut self, id: TransactionId, horizon: Timestamp) {
         let position = self.positions.get(&id);
         if let Some(holder) = position.and_then(|at| self.holders.get_mut(at))
@@ -315,12 +334,12 @@ impl Locks {
         self.holders.values()
     }
 
-    /// That transaction, if it is here.
+    /// The holder of transaction `id`, if it holds or awaits locks on this shard.
     pub fn holder(&self, id: TransactionId) -> Option<&Holder> {
         self.holders.get(self.positions.get(&id)?)
     }
 
-    /// The last transaction that keeps an ordinary command from using a key, or with `None` all keys.
+    /// The last transaction that blocks an ordinary command from using `key`, or all keys if it is `None`.
     pub fn blocker(&self, key: Option<&[u8]>, mode: Mode) -> Option<TransactionId> {
         let last = self.conflicting(key, mode).max()?;
         Some(self.holders[&last].id)
@@ -343,13 +362,14 @@ impl Locks {
         Some(self.holders[&last].id)
     }
 
-    /// The slots whose lock a move holds or awaits. Its target, the transaction's home, may own them already.
+    /// The slot ranges whose lock a slot move holds or awaits, each with the move's transaction. The move commits on its target shard
+    /// first, so the target may own these slots already.
     pub fn leaving(&self) -> impl Iterator<Item = (SlotRange, TransactionId)> {
         let moves = self.of_slots.iter();
         moves.map(|(position, range)| (*range, self.holders[position].id))
     }
 
-    /// Whether the transaction is here and no earlier one conflicts with it.
+    /// Whether the transaction is queued and no earlier transaction conflicts with it.
     pub fn is_granted(&self, id: TransactionId) -> bool {
         self.positions.get(&id).is_some_and(|own| {
             let claim = &self.holders[own].claim;
@@ -361,7 +381,7 @@ impl Locks {
         })
     }
 
-    /// Whether the transaction can have all of `claim` at once: those locks that it lacks conflict with no other one.
+    /// Whether the transaction can acquire all of `claim` immediately: the locks that it lacks conflict with no other transaction.
     pub fn is_free(&self, id: TransactionId, claim: &Claim) -> bool {
         let (own, held) = (self.positions.get(&id), self.holder(id));
         let mut lacking = claim
@@ -407,14 +427,14 @@ impl Locks {
             )
     }
 
-    /// The positions of the batches that have such a mark.
+    /// The positions of the batches that have a mark which passes `test`.
     fn marking(&self, test: impl Fn(KeyMark) -> bool) -> impl Iterator<Item = u64> {
         self.holders.iter().filter_map(move |(position, holder)| {
             (holder.marks().iter().copied().any(&test)).then_some(*position)
         })
     }
 
-    /// The same for the lock of a range of slots.
+    /// The positions of the transactions that conflict with a lock on a range of slots.
     fn conflicting_with(&self, range: SlotRange) -> impl Iterator<Item = u64> {
         let of_keys = self.by_key.iter();
         let of_keys = of_keys.filter(move |(key, _)| range.contains(Slot::of_key(key)));
@@ -428,7 +448,8 @@ impl Locks {
             .chain(self.marking(move |mark| range.contains(mark.slot())))
     }
 
-    /// See [`ShardState::lock`](crate::ShardState::lock). Returns what the transaction had reserved before.
+    /// Queues a transaction after all others. If it is queued already, it keeps its position, adds the new locks, and replaces its staged
+    /// commands, vote and memory reservation. Returns the transaction's previous memory reservation.
     pub(crate) fn insert(&mut self, holder: Holder) -> usize {
         let next = self
             .holders
@@ -449,7 +470,8 @@ impl Locks {
         self.marks.insert(holder.marks(), position);
         match self.holders.get_mut(&position) {
             Some(earlier) => {
-                // Not `Claim::extend`, which leaves out keys that the index has.
+                // Do not use `Claim::extend`: it skips keys that a lock on all keys covers. They were just added to `by_key`, and
+                // `remove` cleans up only the keys in the claim.
                 for (key, mode) in holder.claim.keys {
                     let held = earlier.claim.keys.entry(key).or_insert(mode);
                     *held = mode.max(*held);
@@ -465,7 +487,7 @@ impl Locks {
         }
     }
 
-    /// Restarts the timeout of a transaction. Returns whether it is here.
+    /// Restarts the timeout of a transaction. Returns false if the transaction is unknown.
     pub fn renew(&mut self, id: TransactionId) -> bool {
         let position = self.positions.get(&id);
         let holder = position.and_then(|position| self.holders.get_mut(position));
@@ -493,7 +515,8 @@ impl Locks {
         Some(holder)
     }
 
-    /// The shard's time falls to `now`. The times of the holders that are not sealed must stay in ascending order.
+    /// Adjusts the holders when the shard's time is set back from `from` to `now`. Lowers `since` of all unsealed holders, so that
+    /// later arrivals never have an earlier one: `sweep_horizon` relies on that order.
     pub(crate) fn set_back(&mut self, from: Timestamp, now: Timestamp) {
         for holder in self.holders.values_mut() {
             if !holder.is_sealed() {
@@ -505,7 +528,7 @@ impl Locks {
         }
     }
 
-    /// Keys that expire after this time must stay: a transaction may still run at a time before their expiry.
+    /// Keys that expire after this time must not be swept, because a transaction may still run at a time before their expiry.
     pub(crate) fn sweep_horizon(&self) -> Option<Timestamp> {
         let sealed = self.holders.values().take_while(|it| it.is_sealed());
         let others = self.holders.values().find(|it| !it.is_sealed());

@@ -8,25 +8,25 @@ use std::sync::{Arc, Mutex};
 /// How often keys were looked up for reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lookups {
-    /// The key was there.
+    /// Lookups that found the key.
     pub hits: u64,
-    /// It was not.
+    /// Lookups that did not find the key.
     pub misses: u64,
 }
 
 thread_local! {
-    /// A counter of each thread: one in the keyspace would be written by all cores that read.
+    /// Thread-local, because all reading threads would contend for a counter in the keyspace.
     static LOOKUPS: Cell<Lookups> = const { Cell::new(Lookups { hits: 0, misses: 0 }) };
 }
 
 impl Lookups {
-    /// All lookups of the calling thread so far, in whatever keyspace.
+    /// All lookups of the calling thread so far, in any keyspace.
     #[inline]
     pub fn of_thread() -> Lookups {
         LOOKUPS.get()
     }
 
-    /// What has come since an earlier call of [`Lookups::of_thread`].
+    /// The lookups since `earlier`, a result of [`Lookups::of_thread`].
     #[inline]
     #[must_use]
     pub fn since(self, earlier: Lookups) -> Lookups {
@@ -36,13 +36,18 @@ impl Lookups {
         }
     }
 
-    /// Forgets the lookups since [`Lookups::of_thread`] returned this.
+    /// Resets the thread's counters to `self`, an earlier result of [`Lookups::of_thread`], so that the lookups since then do not
+    /// count.
     pub(crate) fn restore(self) {
         LOOKUPS.set(self);
     }
 
+    /// Counts one lookup. A read under [`NoTouch`](crate::NoTouch) must leave no trace in access statistics, so it is not counted.
     #[inline]
     pub(crate) fn note(found: bool) {
+        if crate::access::NoTouch::is_on() {
+            return;
+        }
         let Lookups { hits, misses } = LOOKUPS.get();
         LOOKUPS.set(Lookups {
             hits: hits + u64::from(found),
@@ -56,7 +61,7 @@ impl Lookups {
 pub struct CallCounts {
     /// Calls that were executed.
     pub calls: u64,
-    /// Those of them that returned an error.
+    /// Executed calls that returned an error.
     pub failed: u64,
     /// Calls that were refused before they were executed.
     pub rejected: u64,
@@ -65,13 +70,14 @@ pub struct CallCounts {
 /// Statistics of the commands that scripts called.
 #[derive(Debug, Default)]
 pub struct ScriptCalls {
-    /// By the name of the command.
+    /// The counts by command name.
     pub commands: BTreeMap<&'static str, CallCounts>,
-    /// The errors that did not become a script's reply, by their first word.
+    /// The number of errors that these commands returned, by their first word. An error that became the script's own reply is left out,
+    /// because the client's session counts it.
     pub errors: BTreeMap<String, u64>,
 }
 
-/// What a replica counts.
+/// The counters of a replica.
 #[derive(Default)]
 pub struct Metrics {
     hits: AtomicU64,
@@ -80,16 +86,18 @@ pub struct Metrics {
     pub script_calls: Arc<Mutex<ScriptCalls>>,
     /// Samples of the keys that those scripts used.
     pub script_keys: Arc<base::usage::ShapeSampler>,
-    /// Whether this replica answers the clients of the entries that it applies. Their reads count only there.
+    /// Whether this replica answers the clients of the entries that it applies. Only that replica counts their reads.
     pub answers_clients: bool,
-    /// In an entry that another replica has proposed: the traces of its audited scripts, in case that replica's report is lost.
+    /// While this replica applies an entry that another one proposed: collects what its scripts did that the audit log must record. The
+    /// proposer normally reports that with its replies; this copy is used if they are lost.
     pub audited: Option<Vec<u8>>,
-    /// How many keys were evicted since the state was made or loaded.
+    /// The number of keys evicted since the state was created or loaded.
     pub evicted_keys: u64,
 }
 
 impl Metrics {
-    /// Adds lookups that nobody else accounts for: those of reads that the shard runs for its clients.
+    /// Adds the lookups of reads that run outside the dispatch of a client's session. A session counts the lookups of the reads that it
+    /// runs directly in its own statistics.
     pub fn note_lookups(&self, lookups: Lookups) {
         let Lookups { hits, misses } = lookups;
         self.hits.fetch_add(hits, Ordering::Relaxed);
@@ -103,7 +111,7 @@ impl Metrics {
         }
     }
 
-    /// What [`Metrics::note_lookups`] has added up.
+    /// The total of [`Metrics::note_lookups`].
     pub fn lookups(&self) -> Lookups {
         Lookups {
             hits: self.hits.load(Ordering::Relaxed),
@@ -120,7 +128,7 @@ mod tests {
     use crate::ShardState;
 
     #[test]
-    fn only_reads_are_counted_by_what_they_found() {
+    fn only_reads_count_as_hits_or_misses() {
         let mut keyspace = ShardState::new(1);
         let (db, now) = (Db::default(), Timestamp::from_millis(1000));
         keyspace.set_stamp(now);

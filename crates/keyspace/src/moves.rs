@@ -1,94 +1,35 @@
-//! Moves slots between keyspaces. See ADR 34; `commands::cross::handover` has the protocol.
+//! Moves slots between keyspaces. See ADR 34; `engine::cross::handover` has the protocol.
 //!
-//! The source reads its keys as *pages* (`pages`). The target keeps them as staged bytes, which no command sees, and then accepts
-//! them all at once. The source drops the slots last. A key keeps its value, encoding, expiries, version and access data.
+//! The source shard encodes its keys as *pages* of bounded size (`transfer::pages`). The target *stages* the pages, which means storing
+//! them where no command sees them, and then accepts all their keys at once. The source drops the slots last. A key keeps its value,
+//! encoding, expiries, version and access data.
 //!
-//! A large value is copied before the lock, from a `frozen` copy. Under the lock only a `patch` follows.
+//! The keys can be sent in two passes. The *early pass* runs before the slots are locked, while writes continue, and the source keeps a
+//! *frozen* copy of each large value that it sends (`transfer::frozen`). The second pass runs under the lock, and sends only the keys
+//! that have changed; for a large value, just its difference from the frozen copy (`transfer::patch`).
 
-mod frozen;
-mod pages;
-mod patch;
-mod pieces;
-mod staging;
 #[cfg(test)]
 mod tests;
 
-use base::{DbSet, KeyFilter, ShardId, Slot, SlotMap, SlotRange, Timestamp, lock, varint};
+use base::{DbSet, KeyFilter, ShardId, Slot, SlotMap, SlotRange, lock};
 
-pub(crate) use frozen::Frozen;
-pub use pages::{PageCursor, Phase};
-pub(crate) use staging::Record;
-pub use staging::Staging;
+use crate::entry::Item;
+use crate::state::ShardState;
+use crate::transfer::pages::{PageCursor, read_page};
+use crate::transfer::pieces::Phase;
+use crate::transfer::{Departure, Pages};
 
-use crate::ShardState;
-use crate::tables::entry::Item;
-use crate::versions::History;
-
-/// The size of a slot with more keys is estimated from this many.
+/// The size of a slot with more keys is estimated from this many keys.
 const SAMPLE_KEYS: usize = 4096;
-/// A batch ends after about this many keys that stay, because each step of its move walks over them.
+/// Slots move in batches, and a key filter may leave some of their keys behind. A batch ends after about this many such keys, because
+/// each step of the move has to scan past them.
 const PASSED_KEYS: usize = 32_768;
-/// The size of a slot is estimated from this many keys for the plan of a resize. A table's entries are in the order of their hashes, so its first ones are a random sample.
+/// The number of keys sampled per slot when a resize is planned. Tables are in hash order, so their first entries are a random sample.
 const SAMPLE_ENTRIES: usize = 64;
 
-/// The state of the source that moves along with the keys.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Departure {
-    /// The slots.
-    pub range: SlotRange,
-    /// The source's stamp. Clients may have seen that keys and fields have expired by then.
-    pub time: Timestamp,
-    /// The target needs function libraries of at least this generation.
-    pub libraries: u64,
-    history: History,
-    /// The source's slot map before the move.
-    slots: SlotMap,
-    /// The keys of the slots that move.
-    pub keys: KeyFilter,
-}
-
-impl Departure {
-    /// The fields in their order; numbers are varints.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.range.encode(&mut out);
-        varint::put(&mut out, self.time.millis());
-        varint::put(&mut out, self.libraries);
-        self.history.encode(&mut out);
-        self.slots.encode(&mut out);
-        self.keys.encode(&mut out);
-        out
-    }
-
-    /// Reads what [`Departure::encode`] wrote.
-    pub fn decode(mut bytes: &[u8]) -> Option<Departure> {
-        let bytes = &mut bytes;
-        Some(Departure {
-            range: SlotRange::decode(bytes)?,
-            time: Timestamp::from_millis(varint::take(bytes).ok()?),
-            libraries: varint::take(bytes).ok()?,
-            history: History::decode(bytes)?,
-            slots: SlotMap::decode(bytes)?,
-            keys: KeyFilter::decode(bytes)?,
-        })
-    }
-}
-
-/// The pages that make up the keys of a move.
-#[derive(Clone, Copy, Debug)]
-pub struct Pages<'p> {
-    /// The nonce under which they were staged.
-    pub nonce: u64,
-    /// How many staged pages were read while writes went on.
-    pub early: usize,
-    /// How many are staged in all. The later ones and `last` were read under the lock.
-    pub staged: usize,
-    /// The last page, which is not staged.
-    pub last: &'p [u8],
-}
-
 impl ShardState {
-    /// The longest start of `range` with at most `limit_bytes` of these keys, but at least one slot; and about how much data that is.
+    /// Chooses the next batch of slots to move: the longest prefix of `range`, of at least one slot, in which the keys that match
+    /// `keys` total at most `limit_bytes`. Returns that prefix and its estimated size.
     pub fn batch_of(
         &self,
         range: SlotRange,
@@ -129,12 +70,14 @@ impl ShardState {
         of_all.map(|(_, slot)| slot.table.len()).sum()
     }
 
-    /// What the target of a move of these slots needs beside the keys.
+    /// The state, other than the keys, that the target of a move of these slots needs.
     pub fn departure(&self, range: SlotRange, keys: &KeyFilter) -> Departure {
         Departure {
             range,
             time: self.stamp,
-            // Libraries that were never copied have no generation yet.
+            // The target refuses the slots while the generation (version) of its function libraries is below this number. Libraries that
+            // were never copied between shards still have generation 0, like a shard without any. So require at least 1 if this shard has
+            // libraries, or a target that lacks them would accept the slots.
             libraries: (self.scripts.generation())
                 .max((!self.scripts.libraries().is_empty()).into()),
             history: self.versions.history(range),
@@ -143,24 +86,27 @@ impl ShardState {
         }
     }
 
-    /// Follows each staged page, which `is_early` if all are of the early pass. Decodes it, so that this does not have to be done
-    /// under the lock. It blocks if the staging [uses the disk](Staging::uses_disk).
+    /// Decodes the staged pages in advance, so that this need not happen under the lock. Call it after each page, with `is_early` set if
+    /// all pages belong to the early pass. Blocks if staging uses the disk.
     pub fn decode_staged(&mut self, is_early: bool) {
         self.staging.decode_ahead(&self.keyspace, is_early);
     }
 
-    /// How much data a page may have to compare with its frozen copy; `usize::MAX` if it may wait for the disk.
+    /// The number of bytes that reading the next page may have to compare with frozen copies; `usize::MAX` if it may wait for the disk.
+    /// The caller uses this to decide whether to read the page on a worker thread.
     pub fn page_effort(&self, phase: Phase) -> usize {
-        // A worker holds the lock while it compares.
+        // If the mutex is taken, a worker thread is reading a page, and the next one would have to wait for it.
         (self.frozen.try_lock()).map_or(usize::MAX, |frozen| frozen.effort(&self.tier, phase))
     }
 
-    /// A number that changes while a move goes on; 0 if this replica caches nothing for one.
+    /// A number that changes while a move makes progress; 0 if this replica caches nothing for a move. If it stays the same for long, the
+    /// caller considers the move abandoned, and calls `drop_move_caches`.
     pub fn move_progress(&self) -> usize {
         lock(&self.frozen).pages + self.staging.decoded_pages()
     }
 
-    /// Discards the frozen and the decoded copies. A move that goes on afterwards only takes longer.
+    /// Discards the source's frozen copies, and the keys that the target has decoded from staged pages in advance. A move that continues
+    /// afterwards only takes longer.
     pub fn drop_move_caches(&mut self) {
         let frozen = std::mem::take(&mut *lock(&self.frozen));
         let decoded = self.staging.take_decoded();
@@ -168,18 +114,19 @@ impl ShardState {
         self.discarded.extend(decoded);
     }
 
-    /// Takes over slots that this shard does not own, and returns the number of their keys. `None` if the pages are incomplete;
-    /// then only the staged pages are gone.
+    /// Takes over slots that this shard does not own, and returns their number of keys. If the pages are incomplete, drops them and returns
+    /// `None`.
     pub fn accept_slots(&mut self, departure: &Departure, pages: Pages<'_>) -> Option<usize> {
         let (range, staging) = (departure.range, std::mem::take(&mut self.staging));
         let items = staging.into_items(pages, self, departure)?;
         let count = items.len();
         self.catch_up(departure.time);
         self.versions.inherit(range, &departure.history);
-        // In format 2 this shard's time may still be behind: what has expired at the source must not come back.
+        // Insert the keys at the later of the two shards' times. In format 2, `catch_up` does nothing, and keys that have expired at
+        // the source must not reappear here.
         self.at_time(departure.time.max(self.stamp), |state| {
             for (db, item) in items {
-                // A snapshot that is running must take the key for a new one.
+                // A running snapshot must treat the key as new.
                 item.occupied().set_epoch(state.epoch);
                 state.insert_moved(db, item);
             }
@@ -190,7 +137,8 @@ impl ShardState {
         Some(count)
     }
 
-    /// Gives these keys of some slots away: removes them without any notification. Blocked clients look at their keys again.
+    /// Transfers the matching keys of `range` to shard `to`: removes them without notifications, and makes blocked clients recheck their
+    /// keys.
     pub fn drop_slots(&mut self, range: SlotRange, keys: &KeyFilter, to: ShardId) {
         let hasher = self.hasher;
         for db in self.dbs().collect::<DbSet>().iter() {
@@ -218,13 +166,14 @@ impl ShardState {
     }
 
     fn change_owners(&mut self, slots: SlotMap) {
-        // An import's position says which writes this shard has applied to the slots that it owned then.
+        // An import from another server stores the position in that server's writes at which it can resume. That position is valid only
+        // for the slots that the shard owned when it was stored.
         self.imports.invalidate(&mut self.keyspace);
         self.slots.set_map(slots);
     }
 
-    /// The estimated memory of a slot in all databases, and the number of entries that were looked at. `visit` gets the key of
-    /// each, with the memory that it stands for.
+    /// Returns the estimated memory of a slot in all databases, and the number of sampled entries. `visit` receives each sampled key and
+    /// the memory that it represents.
     pub fn slot_bytes(&self, slot: Slot, mut visit: impl FnMut(&[u8], usize)) -> (usize, usize) {
         let tables = self
             .databases
@@ -243,5 +192,19 @@ impl ShardState {
             let entries = sampled * table.len() / count.max(1);
             (bytes + entries + table.bytes(), visited + count)
         })
+    }
+
+    /// Reads a page of about `limit_bytes` at `cursor`, and returns it with the next cursor unless it is the last. If a value on disk
+    /// [could not be loaded](crate::tier::has_missed), the page is invalid and must be read again. Values loaded for the page are not
+    /// cached in the keyspace. Call it on a worker thread if its [effort](Self::page_effort) is high.
+    pub fn page(
+        &self,
+        range: SlotRange,
+        keys: &KeyFilter,
+        phase: Phase,
+        cursor: PageCursor,
+        limit_bytes: usize,
+    ) -> (Vec<u8>, Option<PageCursor>) {
+        read_page(self, &self.frozen, range, keys, phase, cursor, limit_bytes)
     }
 }

@@ -1,22 +1,22 @@
 //! Which slots a shard owns.
 //!
-//! This is the truth about ownership: routing tables are caches of it. The map is exact for the shard's own slots. For a slot that
-//! the shard has given away it names the receiver, and for others it may be out of date.
+//! This is the authoritative record of ownership; routing tables only cache it. The map is exact for the shard's own slots. For a slot that
+//! has moved away it names the receiver, and for other slots it may be out of date.
 
 use base::{ShardId, Slot, SlotMap, varint};
 
-use crate::snapshot::encoding::{decode_number, take};
+use crate::codec::{decode_number, take};
 
 /// A shard's number and slots. The default owns all slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotOwnership {
     shard: ShardId,
     map: SlotMap,
-    /// The highest number of a move that the shard has taken part in.
+    /// Slot moves are numbered in ascending order. This is the highest number of a move that the shard has taken part in.
     last_move: u64,
-    /// Derived: it owns all slots.
+    /// Derived: whether the shard owns all slots.
     is_whole: bool,
-    /// Derived: it is not one of the shards of a new cluster, or its slots have changed.
+    /// Derived: whether the shard was added to the cluster later, or its slots have changed.
     has_moved: bool,
 }
 
@@ -38,67 +38,70 @@ impl SlotOwnership {
         }
     }
 
-    /// Makes this one of the shards of a new cluster.
+    /// Initialises the ownership of a shard in a new cluster of `shards` shards.
     pub fn set_initial(&mut self, shard: ShardId, shards: u32) {
         *self = SlotOwnership::new(shard, SlotMap::even(shards.max(1)));
     }
 
-    /// Makes this a shard that is added to a cluster, and owns no slot. Format 1 cannot hold that.
+    /// Initialises a shard that is added to an existing cluster and owns no slot. Format 1 does not support this.
     ///
     /// # Panics
-    /// For shard 0, which is never added.
+    /// If `shard` is shard 0, which is never added.
     pub fn set_empty(&mut self, shard: ShardId) {
         assert_ne!(shard, ShardId(0), "every cluster has shard 0");
         *self = SlotOwnership::new(shard, SlotMap::default());
     }
 
-    /// Whether all keys of the cluster belong here.
+    /// Whether this shard owns all keys of the cluster.
     #[inline]
     pub fn is_whole(&self) -> bool {
         self.is_whole
     }
 
-    /// The shard that this is.
+    /// The id of this shard.
     pub fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// The owners of the slots; see the module.
+    /// The owners of all slots. Exact only for this shard's own slots.
     pub fn map(&self) -> &SlotMap {
         &self.map
     }
 
-    /// Whether a node may have a wrong idea of this shard's slots: it was added to its cluster, or has gained or lost slots.
+    /// Whether a node's routing table may be wrong about this shard, because the shard was added later or has gained or lost slots.
     #[inline]
     pub fn has_moved(&self) -> bool {
         self.has_moved
     }
 
-    /// Whether a request may name a slot of another shard.
+    /// Whether the shard must check that it owns a request's keys, because a node with an outdated routing table may send it keys of
+    /// another shard.
     #[inline]
     pub fn checks_owners(&self) -> bool {
         self.has_moved && !self.is_whole
     }
 
-    /// Whether all keys of the slot belong here.
+    /// Whether this shard owns all keys of the slot.
     #[inline]
     pub fn owns(&self, slot: Slot) -> bool {
         self.map.owners_at(slot).all(|owner| owner == self.shard)
     }
 
-    /// Records the number of a move. False if a later one has been here.
+    /// Records the number of a move. Returns false if the shard has already seen a later move.
     pub fn note_move(&mut self, number: u64) -> bool {
         self.last_move = self.last_move.max(number);
         self.last_move == number
     }
 
-    /// Whether a key belongs here.
+    /// Whether this shard owns the key.
     #[inline]
     pub fn is_for(&self, key: &[u8]) -> bool {
         self.is_whole || self.map.owner_of_key(key) == self.shard
     }
 
-    /// Takes the map of a later generation. Returns false if that gives the shard other keys, as before the end of its last move.
+    /// Replaces the map if `map` has a later generation, which a map gets when `SlotMap::pruned` drops the key families (prefixes with
+    /// their own owners) that no longer affect any key's owner. Returns false, and keeps the old map, if the two disagree on which keys
+    /// this shard owns. That happens while the shard's last slot move is unfinished.
     pub fn adopt(&mut self, map: SlotMap) -> bool {
         if map.generation() > self.map.generation() {
             let (mut own, mut other) = (Vec::new(), Vec::new());
@@ -112,7 +115,7 @@ impl SlotOwnership {
         true
     }
 
-    /// Replaces the map. The shard must have no keys that it gives to others.
+    /// Replaces the map. The shard must hold no keys that the new map assigns to other shards.
     pub fn set_map(&mut self, map: SlotMap) {
         *self = SlotOwnership {
             last_move: self.last_move,
@@ -120,13 +123,13 @@ impl SlotOwnership {
         };
     }
 
-    /// Whether it is one of the shards of a new cluster, and no move has begun.
+    /// Whether the shard was created with the cluster, and no move has begun.
     pub(crate) fn is_initial(&self) -> bool {
         !self.has_moved && self.last_move == 0
     }
 
-    /// The shard as a u32. Then, if it is initial, the number of shards as a u32; otherwise (format 2) four zeros, the map,
-    /// and the last move as a varint. Empty for the default.
+    /// Encodes the shard's id as a u32. If `is_initial`, the number of shards follows as a u32. Otherwise (from format 2 on) four zero
+    /// bytes follow, then the map, and `last_move` as a varint. The encoding is empty for the only shard of a new cluster.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = self.shard.0.to_le_bytes().to_vec();
         match self.is_initial() {
@@ -141,7 +144,7 @@ impl SlotOwnership {
         out
     }
 
-    /// Reads what [`SlotOwnership::encode`] wrote; what is wrong with it if it is not that.
+    /// Decodes the output of [`SlotOwnership::encode`]. The error describes the malformation.
     pub(crate) fn decode(mut body: &[u8]) -> Result<SlotOwnership, &'static str> {
         let mut number = || -> Result<u32, &'static str> {
             let bytes = take(&mut body, 4)?;
@@ -171,8 +174,7 @@ impl SlotOwnership {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ShardState;
-    use crate::SnapshotLoader;
+    use crate::{ShardState, SnapshotLoader};
 
     #[test]
     fn each_key_is_for_one_shard_and_snapshots_know_which() {

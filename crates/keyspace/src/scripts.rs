@@ -1,23 +1,22 @@
-//! The texts of scripts and libraries, beside the keys: every replica has them, and snapshots do.
+//! The source code of scripts and function libraries. It is replicated and included in snapshots.
 //!
-//! What a text means is not known here. Scripts are named by a digest of 20 bytes. Those that came with a call give way to
-//! newer ones; those that were loaded stay until all are forgotten.
+//! This module does not interpret the source. A script is identified by a 20-byte digest. Scripts cached by `EVAL` are evicted in LRU
+//! order; scripts from `SCRIPT LOAD` stay until the cache is flushed.
+//!
+//! Function libraries are changed on shard 0, and then copied to the other shards. Each version of the set of libraries has a number,
+//! its *generation*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use base::Timestamp;
 
-use crate::ShardState;
-use crate::snapshot::encoding::{decode_length, encode_length, take};
+use crate::codec::{decode_length, encode_length, take};
 
-/// The name of a script.
+/// The SHA-1 digest that identifies a script.
 pub type Digest = [u8; 20];
 
-/// The names of the functions that a library registers, given its name and text; `None` if it does not load in the current format.
-pub type ListFunctions = fn(&[u8], &Arc<[u8]>, &ShardState) -> Option<Vec<Vec<u8>>>;
-
-/// Finds libraries by the names of their functions, in any case.
+/// Finds libraries by the names of their functions, ignoring case.
 #[derive(Clone, Default)]
 pub struct FunctionIndex {
     by_function: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
@@ -26,7 +25,7 @@ pub struct FunctionIndex {
 }
 
 impl FunctionIndex {
-    /// Adds or replaces a library, with the result of a [`ListFunctions`].
+    /// Adds or replaces a library. `functions` are the names that it registers, or `None` if its code does not load.
     pub fn insert(&mut self, library: &[u8], functions: Option<Vec<Vec<u8>>>) {
         self.remove(library);
         let Some(mut functions) = functions else {
@@ -41,7 +40,7 @@ impl FunctionIndex {
         self.by_library.insert(library.to_vec(), functions);
     }
 
-    fn remove(&mut self, library: &[u8]) {
+    pub(crate) fn remove(&mut self, library: &[u8]) {
         self.broken.remove(library);
         for function in self.by_library.remove(library).unwrap_or_default() {
             if let Some(libraries) = self.by_function.get_mut(&function)
@@ -70,31 +69,32 @@ impl FunctionIndex {
     }
 }
 
-/// So many scripts are kept that came with a call.
+/// The maximum number of scripts cached by `EVAL`.
 const CALLED: usize = 500;
-/// All texts take no more than this.
+/// The maximum size of all scripts and libraries.
 const BYTES: usize = 64 << 20;
-/// What a text takes beside its bytes.
+/// The memory overhead of a script or library.
 const OVERHEAD: usize = 128;
 
 /// The cached scripts and the function libraries of a shard.
 #[derive(Clone, Default)]
 pub struct Scripts {
     scripts: BTreeMap<Digest, Script>,
-    /// The scripts that are not loaded, by [`Script::used`]: the order of eviction.
+    /// The scripts cached by `EVAL`, in eviction order: by [`Script::used`].
     called: BTreeMap<u64, Digest>,
-    libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
+    pub(crate) libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
     /// See [`Scripts::generation`].
-    generation: u64,
-    /// The generation began on this shard. Not part of the state: a snapshot forgets it.
+    pub(crate) generation: u64,
+    /// Whether this shard assigned the current generation itself, instead of copying it from shard 0. Not replicated, and not stored in
+    /// snapshots.
     is_own_generation: bool,
-    /// How often a script was kept or used: who was last has the greatest number.
+    /// The LRU clock, incremented whenever a script is cached or used.
     uses: u64,
-    bytes: usize,
+    pub(crate) bytes: usize,
     /// The part of `bytes` that the libraries take.
-    library_bytes: usize,
-    /// Derived from the libraries when it is first needed; not part of the state.
-    functions: OnceLock<FunctionIndex>,
+    pub(crate) library_bytes: usize,
+    /// Derived from the libraries when it is first needed; not replicated.
+    pub(crate) functions: OnceLock<FunctionIndex>,
 }
 
 #[derive(Clone)]
@@ -104,12 +104,12 @@ struct Script {
     is_loaded: bool,
 }
 
-/// A text on its way into a snapshot.
+/// A script or library record of a snapshot.
 pub(crate) enum Text {
     Called(Digest, Arc<[u8]>),
     Loaded(Digest, Arc<[u8]>),
     Library(Vec<u8>, Arc<[u8]>),
-    /// Of the libraries; absent while it is 0, as always in format 1.
+    /// The generation of the libraries. Omitted while it is 0, as always in format 1.
     Generation(u64),
 }
 
@@ -123,7 +123,7 @@ impl Scripts {
         self.bytes
     }
 
-    /// A library can register other functions in another format.
+    /// Clears the function index, because a library can register different functions in another format.
     pub(crate) fn forget_functions(&mut self) {
         self.functions.take();
     }
@@ -133,7 +133,7 @@ impl Scripts {
         self.forget_functions();
     }
 
-    /// The script must be new.
+    /// Adds a script, which must not be cached yet.
     fn add(&mut self, digest: Digest, text: Arc<[u8]>, is_loaded: bool) {
         self.uses += 1;
         self.bytes += text.len() + OVERHEAD;
@@ -148,7 +148,7 @@ impl Scripts {
         assert!(self.scripts.insert(digest, script).is_none());
     }
 
-    /// Takes out the called script that was not used for the longest time.
+    /// Evicts the least recently used script cached by `EVAL`.
     fn drop_oldest(&mut self) -> bool {
         let Some((_, oldest)) = self.called.pop_first() else {
             return false;
@@ -159,8 +159,8 @@ impl Scripts {
         true
     }
 
-    /// Makes room for a text, if that can be had.
-    fn make_room(&mut self, size: usize) -> bool {
+    /// Evicts scripts until `size` more bytes fit. Returns false if they cannot fit.
+    pub(crate) fn evict_to_fit(&mut self, size: usize) -> bool {
         while self.bytes + size + OVERHEAD > BYTES {
             if !self.drop_oldest() {
                 return false;
@@ -169,7 +169,7 @@ impl Scripts {
         true
     }
 
-    /// All texts; scripts in the order in which they were used, the last one at the end.
+    /// All snapshot records, with scripts ordered from least to most recently used.
     pub(crate) fn texts(&self) -> Vec<Text> {
         let mut scripts: Vec<_> = self.scripts.iter().collect();
         scripts.sort_unstable_by_key(|(_, script)| script.used);
@@ -186,7 +186,7 @@ impl Scripts {
         scripts.chain(libraries).chain(generation).collect()
     }
 
-    /// Takes what [`Text::encode`] wrote; what is wrong with it if it is not that.
+    /// Loads the output of [`Text::encode`]. The error describes the malformation.
     pub(crate) fn load(&mut self, mut body: &[u8]) -> Result<(), &'static str> {
         let [tag] = take(&mut body, 1)? else {
             return Err("a script record has no type");
@@ -223,18 +223,18 @@ impl Scripts {
         self.scripts.get(digest).map(|script| &script.text)
     }
 
-    /// Each script with its digest, and whether it was loaded rather than called.
+    /// Each script with its digest, and whether it came from `SCRIPT LOAD` rather than `EVAL`.
     pub fn cached(&self) -> impl Iterator<Item = (&Digest, bool, &[u8])> {
         let scripts = self.scripts.iter();
         scripts.map(|(digest, script)| (digest, script.is_loaded, &*script.text))
     }
 
-    /// How many scripts are known.
+    /// The number of cached scripts.
     pub fn count(&self) -> usize {
         self.scripts.len()
     }
 
-    /// Notes that a script is used, so that others give way before it.
+    /// Marks a script as the most recently used.
     pub fn note_use(&mut self, digest: &Digest) {
         if let Some(script) = self.scripts.get_mut(digest)
             && !script.is_loaded
@@ -246,7 +246,7 @@ impl Scripts {
         }
     }
 
-    /// Keeps a script that came with a call, as long as there is room.
+    /// Caches a script from `EVAL`, if it fits.
     pub fn keep_called(&mut self, digest: Digest, text: &[u8]) {
         if self.scripts.contains_key(&digest) {
             return self.note_use(&digest);
@@ -254,26 +254,26 @@ impl Scripts {
         if self.called.len() >= CALLED {
             self.drop_oldest();
         }
-        if self.make_room(text.len()) {
+        if self.evict_to_fit(text.len()) {
             self.add(digest, text.into(), false);
         }
     }
 
-    /// Keeps a script until all are forgotten; false if there is no room for it.
+    /// Caches a script until the cache is flushed. Returns false if it does not fit.
     pub fn keep_loaded(&mut self, digest: Digest, text: &[u8]) -> bool {
         if let Some(script) = self.scripts.get_mut(&digest) {
             self.called.remove(&script.used);
             script.is_loaded = true;
             return true;
         }
-        let has_room = self.make_room(text.len());
-        if has_room {
+        let fits = self.evict_to_fit(text.len());
+        if fits {
             self.add(digest, text.into(), true);
         }
-        has_room
+        fits
     }
 
-    /// Forgets all scripts, but not the libraries.
+    /// Removes all scripts, but not the libraries.
     pub fn forget(&mut self) {
         self.called.clear();
         let scripts = std::mem::take(&mut self.scripts);
@@ -286,12 +286,14 @@ impl Scripts {
         &self.libraries
     }
 
-    /// Orders the copies of shard 0's libraries; 0 until one was made, and raised by every change from then on.
+    /// The version of the set of libraries. A shard accepts a copy from shard 0 only if it has a higher generation. It is 0 until the
+    /// libraries are first copied between shards, and every later change raises it.
     pub fn generation(&self) -> u64 {
         self.generation
     }
 
-    /// Whether the libraries are a copy of shard 0's. A node that uses format 1 changes them on each shard instead.
+    /// Whether the libraries are an unchanged copy of shard 0's. They are not if a node in format 1, which sends `FUNCTION` commands to
+    /// each shard directly, has changed them here.
     pub fn is_copy(&self) -> bool {
         !self.is_own_generation
     }
@@ -299,7 +301,8 @@ impl Scripts {
     /// Starts a new generation unless the current one is above `floor`.
     pub fn raise_generation(&mut self, floor: u64, now: Timestamp) {
         if self.generation <= floor {
-            // With the time in it, a generation that was lost in a power failure is not used again.
+            // Start at the current time or later. If a power failure loses this change after other shards have copied it, the next
+            // change still gets a higher generation.
             self.generation = floor.max(now.millis()).saturating_add(1);
             self.is_own_generation = true;
         }
@@ -311,16 +314,16 @@ impl Scripts {
             self.bytes = self.bytes - self.library_bytes + size(libraries.values());
             (self.generation, self.is_own_generation) = (generation, false);
             self.replace_libraries(libraries);
-            self.make_room(0);
+            self.evict_to_fit(0);
         }
     }
 
-    /// The memory that the cached scripts take, and that the libraries take.
+    /// The memory of the cached scripts, and of the libraries.
     pub fn sizes(&self) -> (usize, usize) {
         (self.bytes - self.library_bytes, self.library_bytes)
     }
 
-    /// Puts others in the place of all libraries; false if there is no room for them.
+    /// Replaces all libraries. Returns false if they do not fit.
     pub fn set_libraries(
         &mut self,
         libraries: BTreeMap<Vec<u8>, Arc<[u8]>>,
@@ -329,8 +332,8 @@ impl Scripts {
         let before = self.library_bytes;
         self.bytes -= before;
         let new = size(libraries.values());
-        let has_room = self.make_room(new);
-        if has_room {
+        let fits = self.evict_to_fit(new);
+        if fits {
             self.replace_libraries(libraries);
             self.bytes += new;
             if let generation @ 1.. = self.generation {
@@ -339,13 +342,13 @@ impl Scripts {
         } else {
             self.bytes += before;
         }
-        has_room
+        fits
     }
 }
 
 impl Text {
-    /// Appends the text as it stands in a slice's body: a byte for its kind, its name, and itself. The name of a script is its
-    /// digest, that of a library has its length before it.
+    /// Appends the record as a snapshot stores it: a tag byte, the name and the source. A script's name is its digest; a library's name
+    /// is length-prefixed.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let text = match self {
             Text::Called(digest, text) | Text::Loaded(digest, text) => {
@@ -371,80 +374,16 @@ impl Text {
     }
 }
 
-fn size<'t>(texts: impl IntoIterator<Item = &'t Arc<[u8]>>) -> usize {
+pub(crate) fn size<'t>(texts: impl IntoIterator<Item = &'t Arc<[u8]>>) -> usize {
     texts.into_iter().map(|text| text.len() + OVERHEAD).sum()
-}
-
-// Listing the functions of a library runs it, which takes the whole state.
-impl ShardState {
-    /// As [`Scripts::adopt_libraries`], for the one library in which `generation` differs from the current one.
-    pub fn adopt_library(
-        &mut self,
-        generation: u64,
-        name: &[u8],
-        text: Option<Arc<[u8]>>,
-        list: ListFunctions,
-    ) {
-        self.store_library(name, text, list);
-        self.scripts.generation = generation;
-        self.scripts.make_room(0);
-    }
-
-    fn store_library(&mut self, name: &[u8], text: Option<Arc<[u8]>>, list: ListFunctions) {
-        if let Some(mut index) = self.scripts.functions.take() {
-            match &text {
-                Some(text) => index.insert(name, list(name, text, self)),
-                None => index.remove(name),
-            }
-            self.scripts.functions = index.into();
-        }
-        let (scripts, added) = (&mut self.scripts, size(&text));
-        let removed = size(&match text {
-            Some(text) => scripts.libraries.insert(name.to_vec(), text),
-            None => scripts.libraries.remove(name),
-        });
-        scripts.bytes = scripts.bytes + added - removed;
-        scripts.library_bytes = scripts.library_bytes + added - removed;
-    }
-
-    /// The index of the libraries' functions. It is built on the first call after all libraries were replaced.
-    pub fn function_index(&self, list: ListFunctions) -> &FunctionIndex {
-        self.scripts.functions.get_or_init(|| {
-            let mut index = FunctionIndex::default();
-            for (name, text) in &self.scripts.libraries {
-                index.insert(name, list(name, text, self));
-            }
-            index
-        })
-    }
-
-    /// Adds, replaces or removes one library without visiting the others; false if there is no room.
-    pub fn set_library(
-        &mut self,
-        name: &[u8],
-        text: Option<Arc<[u8]>>,
-        list: ListFunctions,
-    ) -> bool {
-        let scripts = &mut self.scripts;
-        let replaced = size(scripts.libraries.get(name));
-        scripts.bytes -= replaced;
-        let has_room = scripts.make_room(size(&text));
-        scripts.bytes += replaced;
-        if has_room {
-            self.store_library(name, text, list);
-            if let generation @ 1.. = self.scripts.generation {
-                self.scripts
-                    .raise_generation(generation, self.keyspace.stamp);
-            }
-        }
-        has_room
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::SnapshotLoader;
+    use crate::state::ShardState;
+    use crate::state::libraries::ListFunctions;
 
     fn restored(keyspace: &mut ShardState) -> ShardState {
         let mut bytes = Vec::new();
@@ -462,14 +401,14 @@ mod tests {
     }
 
     #[test]
-    fn called_scripts_give_way_to_newer_ones_and_loaded_ones_stay() {
+    fn called_scripts_are_evicted_and_loaded_ones_stay() {
         let mut keyspace = ShardState::new(1);
         assert!(keyspace.scripts.keep_loaded(digest(0), b"loaded"));
         for number in 1..=CALLED {
             keyspace.scripts.keep_called(digest(number), b"called");
         }
         keyspace.scripts.note_use(&digest(1));
-        // A snapshot changes nothing about who is next.
+        // A snapshot preserves the eviction order.
         for mut keyspace in [restored(&mut keyspace), keyspace] {
             keyspace.scripts.keep_called(digest(1000), b"called");
             assert!(keyspace.scripts.get(&digest(0)).is_some());
@@ -499,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_take_no_more_than_they_may() {
+    fn scripts_stay_within_the_size_limit() {
         let mut keyspace = ShardState::new(1);
         let large = vec![b'x'; BYTES / 4];
         for number in 0..3 {
@@ -527,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused() {
+    fn malformed_records_are_refused() {
         let mut scripts = Scripts::default();
         for body in [&b""[..], b"\0short", b"\x02\x05name", b"\x09"] {
             assert!(scripts.load(body).is_err());
@@ -537,7 +476,7 @@ mod tests {
     #[test]
     fn a_change_of_one_library_lists_only_its_functions() {
         thread_local!(static LISTED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) });
-        // A text is the name of its one function, and the empty one does not load.
+        // In this mock, a library's source is the name of its only function, and an empty source fails to load.
         let list: ListFunctions = |_, text, _| {
             LISTED.set(LISTED.get() + 1);
             (!text.is_empty()).then(|| vec![text.to_vec()])

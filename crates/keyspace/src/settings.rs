@@ -1,162 +1,137 @@
-//! Settings that hold for the whole cluster, as the state of a shard has them.
+//! The cluster-wide settings, as stored in a shard's state.
 //!
-//! Each is a name of Redis's configuration and a text. They change by entries of the log alone, so all replicas of a
-//! shard go by the same ones at the same entry. Shard 0 has all of them. The others have those that matter to
-//! data ([`Settings::is_of_data`]), which they are told with the version in which shard 0 changed them last: a later
-//! one replaces an earlier one, in whatever order they come.
+//! A setting is a Redis configuration name with a text value. Settings change only through log entries, so all replicas of a shard use the
+//! same settings at the same entry. Shard 0 has all settings. The other shards receive those that affect data ([`Settings::is_of_data`]),
+//! with the version at which shard 0 last changed them. A later version replaces an earlier one, regardless of arrival order.
 //!
-//! What is not set is not there: then a default holds, which may be another one in another version or on another node.
-//! What the others mean is for those who read them.
+//! An unset setting is not stored, and its default may differ between releases or nodes. The code that reads a setting interprets its
+//! value.
 //!
-//! ACL users are settings too, and there may be thousands. So settings are kept in their encoding, which clones and the cluster map
-//! share, and two versions are compared and copied in runs of bytes rather than one setting at a time.
+//! ACL users, search indexes and aliases are settings too, and there may be many thousands. So each of these kinds has its own
+//! [`Table`]. A changed copy of a table shares its unchanged chunks with the original.
+
+mod table;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base::varint;
 
+use self::table::{Table, put_setting, take_setting};
+use crate::codec::decode_number;
 use crate::memory::eviction::Eviction;
-use crate::snapshot::encoding::{decode_length, decode_number, encode_length, take};
-use crate::types::limits::Limits;
+use crate::values::limits::Limits;
 
-/// The number of settings that are compared at once.
-const RUN: usize = 32;
-/// Space for what a change usually adds, so that the rest is copied only once.
-const SPARE_BYTES: usize = 1024;
+/// The name prefixes that have their own table, in ascending order.
+const PREFIXES: [&str; 3] = [ALIAS, INDEX, Settings::USER_PREFIX];
+const OUT_OF_ORDER: &str = "settings are out of order";
 
-/// What was set, by name; see the module. A clone is cheap.
-#[derive(Clone, PartialEq, Eq)]
+/// The explicitly set settings, by name. A clone is cheap.
+#[derive(Clone, Default)]
 pub struct Settings {
     version: u64,
     data_version: u64,
-    encoded: Arc<Vec<u8>>,
-    /// The offset of each setting in `encoded`.
-    starts: Arc<Vec<u32>>,
+    /// One table for each of [`PREFIXES`].
+    prefixed: [Table; 3],
+    plain: Table,
+    encoded: Arc<OnceLock<Arc<Vec<u8>>>>,
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Builder::new(0, 0).finish()
+impl PartialEq for Settings {
+    fn eq(&self, other: &Settings) -> bool {
+        (self.version, self.data_version) == (other.version, other.data_version)
+            && self.differences(other).is_empty()
     }
 }
 
-/// Takes settings in the order of their names.
-struct Builder {
-    versions: (u64, u64),
-    encoded: Vec<u8>,
-    starts: Vec<u32>,
+impl Eq for Settings {}
+
+/// The index in [`PREFIXES`] of the prefix of `name`.
+fn kind(name: &str) -> Option<usize> {
+    PREFIXES.iter().position(|prefix| name.starts_with(prefix))
 }
 
-impl Builder {
-    fn new(version: u64, data_version: u64) -> Builder {
-        let mut encoded = Vec::new();
-        varint::put(&mut encoded, version);
-        varint::put(&mut encoded, data_version);
-        Builder {
-            versions: (version, data_version),
-            encoded,
-            starts: Vec::new(),
-        }
-    }
-
-    fn push(&mut self, name: &str, text: &[u8]) {
-        self.starts.push(self.encoded.len() as u32);
-        encode_length(name.len(), &mut self.encoded);
-        encode_length(text.len(), &mut self.encoded);
-        self.encoded.extend_from_slice(name.as_bytes());
-        self.encoded.extend_from_slice(text);
-    }
-
-    fn copy(&mut self, from: &Settings, run: Range<usize>) {
-        let shift = (self.encoded.len() as u32).wrapping_sub(from.start(run.start) as u32);
-        self.encoded.extend_from_slice(from.bytes_of(run.clone()));
-        let starts = from.starts[run].iter();
-        self.starts.extend(starts.map(|at| at.wrapping_add(shift)));
-    }
-
-    fn finish(self) -> Settings {
-        Settings {
-            version: self.versions.0,
-            data_version: self.versions.1,
-            encoded: Arc::new(self.encoded),
-            starts: Arc::new(self.starts),
-        }
-    }
-}
-
-/// Takes one setting from the front.
-fn take_setting<'b>(bytes: &mut &'b [u8]) -> Result<(&'b str, &'b [u8]), &'static str> {
-    let (name, text) = (decode_length(bytes)?, decode_length(bytes)?);
-    let name = std::str::from_utf8(take(bytes, name)?).map_err(|_| "a setting has no name")?;
-    Ok((name, take(bytes, text)?))
-}
-
-/// They would take more than [`Settings::BYTES_MAX`].
+/// The settings would exceed [`Settings::BYTES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SettingsFull;
 
 impl Settings {
-    /// All names and texts take so much at most: every node has them, and is sent them when they change.
+    /// The maximum size of all names and values, excluding index [definitions](crate::indexes::definitions::BYTES_MAX). Every node keeps a
+    /// copy.
     pub const BYTES_MAX: usize = 1 << 20;
 
-    /// The beginning of the names of ACL users.
+    /// The limit on the size of all index definitions and aliases, with their names.
+    pub(crate) const DEFINITION_BYTES_MAX: usize = 8 << 20;
+
+    /// The name prefix of ACL users.
     pub const USER_PREFIX: &str = "user ";
 
-    /// One more for each change that made a difference.
+    /// The version, which each effective change increments.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The version in which what matters to data changed last.
+    /// The version at which a setting that affects data last changed.
     pub fn data_version(&self) -> u64 {
         self.data_version
     }
 
-    /// What was set under that name.
+    fn table(&self, name: &str) -> &Table {
+        kind(name).map_or(&self.plain, |at| &self.prefixed[at])
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &Table> {
+        self.prefixed.iter().chain([&self.plain])
+    }
+
+    /// The value of the setting `name`, if it is set.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
-        let found = self.search(name).ok()?;
-        Some(self.at(self.starts[found]).1)
+        self.table(name).get(name)
     }
 
-    /// All that was set, in the order of the names.
+    /// All explicitly set settings, in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        self.starts.iter().map(|start| self.at(*start))
+        let mut all = Vec::from_iter(self.tables().flat_map(Table::iter));
+        all.sort_by_key(|it| it.0);
+        all.into_iter()
     }
 
-    /// The same without the users, which are not visited.
-    pub(crate) fn without_users(&self) -> impl Iterator<Item = (&str, &[u8])> {
-        let (Ok(first) | Err(first)) = self.search(Settings::USER_PREFIX);
-        let (before, rest) = self.starts.split_at(first);
-        let users = rest.partition_point(|at| self.at(*at).0.starts_with(Settings::USER_PREFIX));
-        let starts = before.iter().chain(&rest[users..]);
-        starts.map(|start| self.at(*start))
+    /// The settings whose names begin with `prefix`, which must be one of [`PREFIXES`]. The prefix is stripped from the returned names.
+    pub(crate) fn under(&self, prefix: &'static str) -> impl Iterator<Item = (&str, &[u8])> {
+        (self.table(prefix).iter()).map(|(name, text)| (&name[prefix.len()..], text))
     }
 
-    /// The names under which `other` has another text or none, or only `other` has one, in order.
+    /// The number of settings with `prefix`, and the size of their names and values.
+    pub(crate) fn size_under(&self, prefix: &str) -> (usize, usize) {
+        (self.table(prefix).len(), self.table(prefix).text_bytes())
+    }
+
+    /// The size of all index definitions and aliases, with their names.
+    pub(crate) fn definition_bytes(&self) -> usize {
+        self.size_under(INDEX).1 + self.size_under(ALIAS).1
+    }
+
+    /// All settings except aliases, indexes and users.
+    pub(crate) fn plain(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.plain.iter()
+    }
+
+    /// The size of all names and values.
+    pub fn text_bytes(&self) -> usize {
+        self.tables().map(Table::text_bytes).sum()
+    }
+
+    /// The sorted names of the settings that differ from `other`, including those set on one side only.
     pub fn differences<'s>(&'s self, other: &'s Settings) -> Vec<&'s str> {
-        let (mut here, mut there, mut names) = (0, 0, Vec::new());
-        loop {
-            while self
-                .run(here)
-                .is_some_and(|run| Some(run) == other.run(there))
-            {
-                (here, there) = (here + RUN, there + RUN);
-            }
-            let own = self.starts.get(here).map(|start| self.at(*start));
-            let theirs = other.starts.get(there).map(|start| other.at(*start));
-            let Some((name, _)) = own.into_iter().chain(theirs).min() else {
-                return names;
-            };
-            names.extend((own != theirs).then_some(name));
-            here += usize::from(own.is_some_and(|(it, _)| it == name));
-            there += usize::from(theirs.is_some_and(|(it, _)| it == name));
-        }
+        let pairs = self.tables().zip(other.tables());
+        let mut names = Vec::from_iter(pairs.flat_map(|(own, theirs)| own.differences(theirs)));
+        names.sort_unstable();
+        names
     }
 
-    /// Whether it is certain that `later` takes no access away: it only has further users, or other settings of data.
+    /// Whether a change from `self` to `later` is certain not to revoke any client's access, because it only adds ACL users other than
+    /// `default`, or changes settings that affect data.
     pub fn keeps_access_in(&self, later: &Settings) -> bool {
         self.differences(later).into_iter().all(|name| {
             let user = name.strip_prefix(Settings::USER_PREFIX);
@@ -165,51 +140,30 @@ impl Settings {
         })
     }
 
-    fn at(&self, start: u32) -> (&str, &[u8]) {
-        take_setting(&mut &self.encoded[start as usize..]).expect("a builder has written it")
-    }
-
-    fn search(&self, name: &str) -> Result<usize, usize> {
-        self.starts.binary_search_by(|at| self.at(*at).0.cmp(name))
-    }
-
-    fn start(&self, index: usize) -> usize {
-        let start = self.starts.get(index);
-        start.map_or(self.encoded.len(), |start| *start as usize)
-    }
-
-    fn bytes_of(&self, run: Range<usize>) -> &[u8] {
-        &self.encoded[self.start(run.start)..self.start(run.end)]
-    }
-
-    /// The bytes of [`RUN`] settings, if there are so many from `first` on.
-    fn run(&self, first: usize) -> Option<&[u8]> {
-        (first + RUN <= self.starts.len()).then(|| self.bytes_of(first..first + RUN))
-    }
-
-    /// Whether shards go by the setting of that name.
+    /// Whether the setting `name` affects data, so that all shards need it.
     pub fn is_of_data(name: &str) -> bool {
         Limits::default().set(name, 0)
             || Eviction::default().set(name, b"")
-            || crate::indexes::definitions::is_setting(name)
+            || name.starts_with(INDEX)
+            || name.starts_with(ALIAS)
     }
 
-    /// What the other shards are told: nothing but what matters to data.
+    /// The subset that shard 0 sends to other shards: the settings that affect data.
     #[must_use]
     pub fn of_data(&self) -> Settings {
-        let mut of_data = Builder::new(self.data_version, self.data_version);
-        for (name, text) in self.without_users() {
-            if Settings::is_of_data(name) {
-                of_data.push(name, text);
-            }
+        let [aliases, indexes, _users] = self.prefixed.clone();
+        let plain = Vec::from_iter(self.plain().filter(|it| Settings::is_of_data(it.0)));
+        Settings {
+            prefixed: [aliases, indexes, Table::default()],
+            plain: Table::of(&plain),
+            ..self.merged((self.data_version, self.data_version), [])
         }
-        of_data.finish()
     }
 
-    /// The settings after some are set and others taken away.
+    /// Returns the settings with `changes` applied. `None` unsets a setting.
     ///
     /// # Errors
-    /// [`SettingsFull`].
+    /// If the result would be too large.
     pub fn changed(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<Settings, SettingsFull> {
         let (mut version, mut data_version) = (self.version, self.data_version);
         let mut last = BTreeMap::new();
@@ -221,106 +175,115 @@ impl Settings {
                 }
             }
         }
-        let (mut changed, mut next) = (Builder::new(version, data_version), 0);
-        changed.encoded.reserve(self.encoded.len() + SPARE_BYTES);
-        changed.starts.reserve(self.starts.len() + last.len());
-        for (name, text) in last {
-            let found = self.search(name);
-            let (Ok(index) | Err(index)) = found;
-            changed.copy(self, next..index);
-            next = index + usize::from(found.is_ok());
-            if let Some(text) = text {
-                changed.push(name, text);
-            }
-        }
-        changed.copy(self, next..self.starts.len());
-        let changed = changed.finish();
-        // The lengths of each take at least two bytes, so the exact size matters only near the limit.
-        let at_most = changed.encoded.len() - 2 * changed.starts.len();
-        let sizes = || changed.iter().map(|(name, text)| name.len() + text.len());
-        if at_most > Settings::BYTES_MAX && sizes().sum::<usize>() > Settings::BYTES_MAX {
-            return Err(SettingsFull);
-        }
-        Ok(changed)
+        let changed = self.merged((version, data_version), last);
+        let defined_bytes = changed.definition_bytes();
+        let is_full = defined_bytes > Settings::DEFINITION_BYTES_MAX
+            || changed.text_bytes() - defined_bytes > Settings::BYTES_MAX;
+        (!is_full).then_some(changed).ok_or(SettingsFull)
     }
 
-    /// The same settings, with versions beyond those of any changes that shard 0 has lost and others still know.
+    /// Returns the [data settings](Settings::of_data) at `version`, given the changes that lead to it.
+    #[must_use]
+    pub fn of_data_at(&self, version: u64, changes: &[(&str, Option<&[u8]>)]) -> Settings {
+        self.merged((version, version), changes.iter().copied())
+    }
+
+    fn merged<'c>(
+        &self,
+        (version, data_version): (u64, u64),
+        changes: impl IntoIterator<Item = (&'c str, Option<&'c [u8]>)>,
+    ) -> Settings {
+        let (mut prefixed, mut plain) = (self.prefixed.clone(), self.plain.clone());
+        for (name, text) in changes {
+            (kind(name).map_or(&mut plain, |at| &mut prefixed[at])).change(name, text);
+        }
+        Settings {
+            version,
+            data_version,
+            prefixed,
+            plain,
+            encoded: Arc::default(),
+        }
+    }
+
+    /// Returns the same settings with a much higher version. Used when shard 0 is recovered from a lost quorum: it may have lost
+    /// changes that other nodes still know, and its version must exceed theirs.
     #[must_use]
     pub fn reissued(&self) -> Settings {
         let version = self.version + (1 << 32);
-        let mut reissued = Builder::new(version, version);
-        reissued.copy(self, 0..self.starts.len());
-        reissued.finish()
+        self.merged((version, version), [])
     }
 
-    /// Both versions, and for each setting the lengths of name and text, and both. Numbers are LEB128.
+    /// The cached output of [`Settings::encode`].
     pub fn encoded(&self) -> &Arc<Vec<u8>> {
-        &self.encoded
+        self.encoded.get_or_init(|| {
+            // The lengths of a setting seldom take more than 4 bytes.
+            let count: usize = self.tables().map(Table::len).sum();
+            let mut encoded = Vec::with_capacity(self.text_bytes() + 4 * count + 20);
+            self.encode(&mut encoded);
+            Arc::new(encoded)
+        })
     }
 
-    /// Appends [`Settings::encoded`].
+    /// Appends both versions, then for each setting the name length, value length, name and value. Numbers are LEB128.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.encoded);
+        varint::put(out, self.version);
+        varint::put(out, self.data_version);
+        let mut plain = self.plain().peekable();
+        for (prefix, table) in PREFIXES.into_iter().zip(&self.prefixed) {
+            while let Some(setting) = plain.next_if(|it| it.0 < prefix) {
+                put_setting(setting, out);
+            }
+            table.encode(out);
+        }
+        plain.for_each(|setting| put_setting(setting, out));
     }
 
-    /// Reads what [`Settings::encode`] wrote.
+    /// Decodes the output of [`Settings::encode`].
     ///
     /// # Errors
-    /// What is wrong with it if it is not that.
+    /// Describes the malformation if the bytes are invalid.
     pub fn decode(bytes: &[u8]) -> Result<Settings, &'static str> {
         Settings::default().decode_similar(&Arc::new(bytes.to_vec()))
     }
 
-    /// As [`Settings::get`] on what [`Settings::encode`] wrote. It does not read the later names, such as those of users.
-    pub fn get_encoded<'b>(mut bytes: &'b [u8], name: &str) -> Option<&'b [u8]> {
-        for _header_field in 0..2 {
-            decode_number(&mut bytes).ok()?;
-        }
-        let mut settings = std::iter::from_fn(|| take_setting(&mut bytes).ok());
-        let (found, text) = settings.find(|(it, _)| *it >= name)?;
-        (found == name).then_some(text)
-    }
-
-    /// As [`Settings::decode`], but shares the bytes, and does not parse again what is the same as here.
+    /// Like [`Settings::decode`], but faster for settings that resemble `self`: chunks that are equal to those of `self` are reused
+    /// instead of parsed. The result also keeps `encoded` as its cached encoding.
     ///
     /// # Errors
-    /// The same.
+    /// Describes the malformation if the bytes are invalid.
     pub fn decode_similar(&self, encoded: &Arc<Vec<u8>>) -> Result<Settings, &'static str> {
-        let size = u32::try_from(encoded.len()).map_err(|_| "the settings take 4 GiB or more")?;
+        u32::try_from(encoded.len()).map_err(|_| "the settings take 4 GiB or more")?;
         let mut bytes = &encoded[..];
         let (version, data_version) = (decode_number(&mut bytes)?, decode_number(&mut bytes)?);
-        let (mut starts, mut last) = (Vec::with_capacity(self.starts.len() + 1), None);
+        let (mut prefixed, mut plain, mut last) = (<[Table; 3]>::default(), Vec::new(), None);
         while !bytes.is_empty() {
-            starts.push(size - bytes.len() as u32);
-            let (name, _) = take_setting(&mut bytes)?;
-            if last.replace(name) >= Some(name) {
-                return Err("settings are out of order");
+            let mut rest = bytes;
+            let (name, text) = take_setting(&mut rest)?;
+            // Check that names ascend. All settings with one of the `PREFIXES` are consumed in one iteration, so they are compared by
+            // their prefix.
+            let place = kind(name).map_or(name, |at| PREFIXES[at]);
+            if last.replace(place) >= Some(place) {
+                return Err(OUT_OF_ORDER);
             }
-            let first = self.search(name).map_or_else(|next| next, |same| same + 1);
-            let shift = (size - bytes.len() as u32).wrapping_sub(self.start(first) as u32);
-            let mut end = first;
-            while let Some(rest) = self.run(end).and_then(|run| bytes.strip_prefix(run)) {
-                (bytes, end) = (rest, end + RUN);
-            }
-            if end > first {
-                starts.extend(
-                    self.starts[first..end]
-                        .iter()
-                        .map(|at| at.wrapping_add(shift)),
-                );
-                last = Some(self.at(self.starts[end - 1]).0);
+            if let Some(at) = kind(name) {
+                prefixed[at] = self.prefixed[at].decode_similar(place, &mut bytes)?;
+            } else {
+                plain.push((name, text));
+                bytes = rest;
             }
         }
         Ok(Settings {
             version,
             data_version,
-            encoded: Arc::clone(encoded),
-            starts: Arc::new(starts),
+            prefixed,
+            plain: Table::of(&plain),
+            encoded: Arc::new(Arc::clone(encoded).into()),
         })
     }
 }
 
-/// Some of them are secret, so no text is shown.
+/// Omits the values, because some are secret.
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Settings")
@@ -330,11 +293,39 @@ impl fmt::Debug for Settings {
     }
 }
 
+impl Limits {
+    /// The configured limits, with defaults for unset settings.
+    pub fn of(settings: &Settings) -> Limits {
+        let mut limits = Limits::default();
+        for (name, text) in settings.plain() {
+            let number = std::str::from_utf8(text).ok();
+            if let Some(number) = number.and_then(|text| text.parse().ok()) {
+                limits.set(name, number);
+            }
+        }
+        limits
+    }
+}
+
+impl Eviction {
+    /// The configured memory limit and eviction policy.
+    pub fn of(settings: &Settings) -> Eviction {
+        let mut eviction = Eviction::default();
+        for (name, text) in settings.plain() {
+            eviction.set(name, text);
+        }
+        eviction
+    }
+}
+
+pub(crate) const INDEX: &str = "index ";
+
+pub(crate) const ALIAS: &str = "alias ";
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ShardState;
-    use crate::SnapshotLoader;
+    use crate::{ShardState, SnapshotLoader};
 
     fn set(keyspace: &mut ShardState, name: &str, text: &str) {
         let changed = keyspace.change_settings(&[(name, Some(text.as_bytes()))]);
@@ -351,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn thresholds_follow_and_stand_in_snapshots() {
+    fn thresholds_follow_the_settings_and_survive_snapshots() {
         let mut keyspace = ShardState::new(1);
         set(&mut keyspace, "hash-max-listpack-entries", "7");
         set(&mut keyspace, "list-max-listpack-size", "-4");
@@ -367,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_tell_what_changed() {
+    fn versions_track_changes() {
         let mut keyspace = ShardState::new(1);
         let versions = |keyspace: &ShardState| {
             let settings = keyspace.settings();
@@ -383,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn other_shards_have_what_matters_to_data_and_never_go_back() {
+    fn other_shards_get_the_data_settings_and_never_an_older_version() {
         let mut first = ShardState::new(1);
         let mut other = ShardState::new(1);
         set(&mut first, "requirepass", "secret");
@@ -399,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_much_changes_nothing() {
+    fn an_oversized_change_is_not_applied() {
         let mut keyspace = ShardState::new(1);
         let text = vec![b'x'; Settings::BYTES_MAX];
         let changes = [("timeout", Some(&b"1"[..])), ("x", Some(&text))];
@@ -408,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn they_read_back_and_nothing_else_does() {
+    fn settings_round_trip_and_malformed_bytes_are_refused() {
         let mut keyspace = ShardState::new(1);
         set(&mut keyspace, "requirepass", "secret");
         set(&mut keyspace, "timeout", "");
@@ -418,8 +409,8 @@ mod tests {
         settings.encode(&mut bytes);
         assert_eq!(Settings::decode(&bytes).as_ref(), Ok(settings));
         let whole = [2, bytes.len() - 2 - "timeout".len()];
-        for cut in (0..bytes.len()).filter(|cut| !whole.contains(cut)) {
-            assert!(Settings::decode(&bytes[..cut]).is_err(), "{cut}");
+        for end in (0..bytes.len()).filter(|end| !whole.contains(end)) {
+            assert!(Settings::decode(&bytes[..end]).is_err(), "{end}");
         }
         bytes.extend_from_slice(b"\x01\x00a");
         assert!(Settings::decode(&bytes).is_err(), "a comes before timeout");
@@ -434,9 +425,10 @@ mod tests {
             let before = model.clone();
             let mut changes = Vec::new();
             for _ in 0..draw(4) {
-                let prefix = ["a", "user ", "user!", "z"][draw(4) as usize];
-                let name = format!("{prefix}{}", draw(100));
-                let text = (draw(4) > 0).then(|| vec![b'x'; 70 * draw(3) as usize]);
+                let prefix =
+                    ["a", "alias ", "index ", "index!", "user ", "user!"][draw(6) as usize];
+                let name = format!("{prefix}{}", draw(300));
+                let text = (draw(4) > 0).then(|| vec![b'x'; [0, 70, 140, 1000][draw(4) as usize]]);
                 match &text {
                     Some(text) => model.insert(name.clone(), text.clone()),
                     None => model.remove(&name),
@@ -449,8 +441,17 @@ mod tests {
             let changed = settings.changed(&Vec::from_iter(changes)).unwrap();
             let all = || model.iter().map(|(name, text)| (&**name, &**text));
             assert!(changed.iter().eq(all()));
-            let others = all().filter(|(name, _)| !name.starts_with("user "));
-            assert!(changed.without_users().eq(others));
+            assert!(
+                changed
+                    .plain()
+                    .eq(all().filter(|(name, _)| !name.contains(' ')))
+            );
+            assert!(
+                changed
+                    .of_data()
+                    .iter()
+                    .eq(all().filter(|it| Settings::is_of_data(it.0)))
+            );
             let names = std::collections::BTreeSet::from_iter(before.keys().chain(model.keys()));
             let differs = |name: &&String| before.get(*name) != model.get(*name);
             let different = Vec::from_iter(names.into_iter().filter(differs));
@@ -462,7 +463,32 @@ mod tests {
             }
             settings = changed;
         }
-        assert!(model.len() > 4 * RUN);
+        assert!(model.len() > 400);
+    }
+
+    #[test]
+    fn names_are_in_order_also_between_shared_chunks() {
+        let mut known = Settings::default();
+        for number in 100..400 {
+            known = known
+                .changed(&[(&format!("index {number}"), Some(b""))])
+                .unwrap();
+        }
+        for (name, is_valid) in [
+            ("index 4", true),
+            ("index 398", false),
+            ("alias ", false),
+            ("index", false),
+            ("index!", true),
+        ] {
+            let mut bytes = known.encoded().to_vec();
+            put_setting((name, b""), &mut bytes);
+            assert_eq!(
+                known.decode_similar(&Arc::new(bytes)).is_ok(),
+                is_valid,
+                "{name}"
+            );
+        }
     }
 
     #[test]

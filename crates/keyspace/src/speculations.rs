@@ -1,7 +1,8 @@
-//! What a leader keeps of long speculations between their steps (ADR 41).
+//! A leader's cache for long speculative transactions (ADR 41). Such a transaction first runs on copies of its keys, in *steps* that
+//! move from shard to shard. This cache keeps its state on one shard between those steps.
 //!
-//! It is a cache and not part of the state: a coordinator that finds nothing here sends everything again. Steps are reads, so it
-//! has a lock of its own.
+//! The cache is not replicated: if a transaction's state is missing, its coordinator sends that state again. Steps are reads, which
+//! have only a shared reference to the shard's state, so the cache has its own lock.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -9,44 +10,45 @@ use std::sync::Mutex;
 
 use base::{Timestamp, lock};
 
-/// The most transactions of which a shard keeps something.
+/// The maximum number of cached transactions per shard.
 const ENTRIES_MAX: usize = 1024;
 /// An entry is dropped after this time without a step.
 const IDLE_MS: u64 = 10_000;
 
-/// See the module. The entries are known by the seeds of their transactions.
+/// The cached state of speculative transactions. Each is identified by its random RNG seed.
 #[derive(Default)]
 pub struct Speculations(Mutex<BTreeMap<u64, Entry>>);
 
 #[derive(Default)]
 struct Entry {
-    /// Absent during a step.
+    /// `None` while a step is running.
     value: Option<Box<dyn Any + Send>>,
     size_bytes: usize,
     used_at: Timestamp,
     script: Option<SpeculatedScript>,
-    /// Its transaction ends at its next step here.
+    /// If set, the transaction ends at its next step on this shard.
     is_killed: bool,
 }
 
-/// A script that has gone on to another shard.
+/// A script whose execution has moved on to another shard.
 #[derive(Clone, Copy, Debug)]
 pub struct SpeculatedScript {
-    /// The time of its transaction.
+    /// The timestamp of the script's transaction.
     pub since: Timestamp,
-    /// It was called with FCALL.
+    /// Whether the script was called with FCALL.
     pub is_function: bool,
-    /// It has staged a write.
+    /// Whether the script has staged a write.
     pub has_written: bool,
 }
 
 impl Speculations {
-    /// Takes the value of a transaction for a step. Its memory counts until it is stored again or removed.
+    /// Takes the cached state (the *value*) of a transaction out for its next step. Its memory counts until it is stored again or
+    /// removed.
     pub fn take(&self, seed: u64) -> Option<Box<dyn Any + Send>> {
         lock(&self.0).get_mut(&seed)?.value.take()
     }
 
-    /// Stores the value after a step, unless all would then take more than `limit_bytes`. Returns whether it did.
+    /// Stores the value after a step. Returns false if the cache would then exceed `limit_bytes`.
     pub fn store(
         &self,
         seed: u64,
@@ -61,7 +63,8 @@ impl Speculations {
         }
         let held_bytes = size_of_all(&entries);
         let entry = entries.entry(seed).or_default();
-        // Nothing is evicted: those that are here finish in linear time, and then make room.
+        // If the value does not fit, drop it and evict no other. A transaction that stays cached finishes quickly, because it need not
+        // resend its state at each step, and then frees its space.
         let fits = held_bytes - entry.size_bytes + size_bytes <= limit_bytes;
         *entry = Entry {
             value: fits.then_some(value),
@@ -78,7 +81,7 @@ impl Speculations {
         lock(&self.0).get(&seed).is_some_and(|it| it.is_killed)
     }
 
-    /// Kills the transaction's script. Returns whether the shard knows it.
+    /// Kills the transaction's script. Returns false if the transaction is unknown.
     pub fn kill(&self, seed: u64) -> bool {
         let mut entries = lock(&self.0);
         entries
@@ -96,14 +99,14 @@ impl Speculations {
             .collect()
     }
 
-    /// Drops all of a transaction.
+    /// Removes a transaction from the cache.
     pub fn remove(&self, seed: u64) {
         let entry = lock(&self.0).remove(&seed);
-        // Outside the lock.
+        // Free the value outside the lock.
         drop(entry);
     }
 
-    /// Drops what coordinators have left behind.
+    /// Removes idle entries that their coordinators have abandoned.
     pub fn expire(&self, now: Timestamp) {
         lock(&self.0).retain(|_, entry| now.millis().abs_diff(entry.used_at.millis()) < IDLE_MS);
     }

@@ -1,7 +1,12 @@
 //! The state of a shard: a struct of parts that each own their data.
 //!
-//! What needs several parts is a method of [`ShardState`]: here, or with its subject in `snapshot`, `moves`, `trial`, `scripts` and
-//! `memory::budget`.
+//! Operations that need several parts are methods of [`ShardState`]. They are defined here, in the child modules, and in `snapshot`,
+//! `moves` and `tier`.
+
+mod eviction;
+mod imports;
+pub(crate) mod libraries;
+pub(crate) mod trial;
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -9,69 +14,81 @@ use std::sync::Mutex;
 
 use base::{Db, Format, Timestamp};
 
-use crate::indexes::Indexes;
-use crate::keyspace::CURSOR_HASH_BITS;
-use crate::moves::Frozen;
-use crate::tables::database::Database;
-use crate::tier::Rewrites;
-use crate::{
-    Decision, Entry, Eviction, Holder, Import, Imports, Keyspace, Limits, Locks, MessageMarks,
-    Metrics, Scripts, Settings, SettingsFull, SlotOwnership, Speculations, Staging, TransactionId,
-};
+use crate::database::Database;
+use crate::disk::Rewrites;
+use crate::entry::Entry;
+use crate::imports::{Import, Imports};
+use crate::index_set::Indexes;
+use crate::keyspace::{CURSOR_HASH_BITS, Keyspace};
+use crate::locks::{Decision, Holder, Locks, TransactionId};
+use crate::memory::eviction::Eviction;
+use crate::messages::MessageMarks;
+use crate::metrics::Metrics;
+use crate::ownership::SlotOwnership;
+use crate::recent_replies::RecentReplies;
+use crate::scripts::Scripts;
+use crate::settings::{Settings, SettingsFull};
+use crate::speculations::Speculations;
+use crate::transfer::frozen::Frozen;
+use crate::transfer::staging::Staging;
+use crate::values::limits::Limits;
 
-/// An entry that corrects the time sweeps at most this many keys first.
+/// Before a log entry sets the shard's time back, it removes at most this many expired keys. See `ShardState::correct_time`.
 const CORRECTION_SWEEP: usize = 4096;
 
-/// All that the entries of a shard's log are applied to.
+/// The state machine to which a shard's log entries are applied.
 ///
-/// It dereferences to its [`Keyspace`], so that code which needs only keys and values takes only those.
+/// The state dereferences to its [`Keyspace`], so that code which needs only keys and values can borrow only those.
 pub struct ShardState {
     pub(crate) keyspace: Keyspace,
-    /// The transactions that span shards. Format 1 cannot hold any.
+    /// The locks and decisions of transactions that span shards. Always empty in format 1.
     pub locks: Locks,
     /// The cached scripts and the function libraries.
     pub scripts: Scripts,
-    /// The keyspace's limits and eviction policy are derived from them.
+    /// The cluster-wide settings, from which the keyspace's limits and eviction policy are derived.
     pub(crate) settings: Settings,
-    /// The progress of imports.
+    /// The progress of imports from another server.
     pub imports: Imports,
-    /// The entries that had Pub/Sub messages.
+    /// The last log entries that carried Pub/Sub messages, which reveal lost or repeated messages.
     pub messages: MessageMarks,
     /// The shard's number and slots.
     pub slots: SlotOwnership,
     /// The keys of slots that are moving here.
     pub staging: Staging,
-    /// The sum of all [corrections](ShardState::correct_time) of the stamp.
+    /// The sum of all [corrections](ShardState::correct_time) of the shard's time.
     pub set_back_ms: u64,
-    /// A running hash of the applied entries; 0 before format 4. Copies of a replica that have diverged differ in it, even at the same
-    /// term and index. Snapshots have it, but digests do not.
+    /// A running hash of the applied log entries; 0 before format 4. If two replicas have applied different entries, this differs even
+    /// when they are at the same term and index. Included in snapshots, but not in digests.
     pub history: u64,
-    /// The values that writes have changed, with tiering.
+    /// With tiering, the total size of the spillable values that writes have changed. Budgets use it to limit disk traffic.
     pub rewrites: Rewrites,
-    /// Large values of slots that are moving away. Not replicated. Pages are reads, so it has a lock of its own.
+    /// The size of the replies of the last entries, which limits those of an entry that was in flight with them.
+    pub recent_replies: RecentReplies,
+    /// Copies of large values in slots that are moving to another shard. Not replicated. The move reads its keys through a shared
+    /// reference to the state, so this has its own lock.
     pub(crate) frozen: Mutex<Frozen>,
-    /// The encoded replies to transactions whose decisions are kept, for a coordinator that has lost them. Snapshots have them,
-    /// but digests do not: replicas may skip reads.
+    /// The encoded replies of committed transactions, kept as long as their decisions, in case the coordinator did not receive them.
+    /// Included in snapshots but not in digests: they can differ between replicas, because a replica may skip a transaction's reads.
     pub kept_replies: BTreeMap<TransactionId, Vec<u8>>,
-    /// Not replicated.
+    /// The replica's counters. Not replicated.
     pub metrics: Metrics,
-    /// Not replicated.
+    /// The leader's cache of speculative transactions. Not replicated.
     pub speculations: Speculations,
-    /// Not replicated.
+    /// The search indexes. Not replicated.
     pub indexes: Indexes,
     /// The last applied entry; `None` unless the replica is a voter and has applied one since it started. It is not replicated,
     /// but kept here so that one lock covers it and the data.
     pub position: Option<LogPosition>,
-    /// Whether it only stands in for a state that was [taken](ShardState::take). It must not be read as an empty one.
+    /// Whether this is a placeholder for a state that was [taken](ShardState::take). A placeholder must not be read as an empty state.
     pub is_absent: bool,
 }
 
-/// An entry of a shard's log.
+/// A position in a shard's Raft log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogPosition {
-    /// Its term.
+    /// The Raft term.
     pub term: u64,
-    /// Its index.
+    /// The log index.
     pub index: u64,
 }
 
@@ -92,8 +109,8 @@ impl DerefMut for ShardState {
 }
 
 impl ShardState {
-    /// An empty state that owns all slots. The seed decides the order of its walks and stands in its snapshots; keys
-    /// that collide cannot be made without knowing it.
+    /// An empty state that owns all slots. The hash seed determines the iteration order and is stored in snapshots. Colliding keys cannot
+    /// be crafted without knowing it.
     pub fn new(hash_seed: u64) -> ShardState {
         ShardState {
             keyspace: Keyspace::new(hash_seed),
@@ -108,6 +125,7 @@ impl ShardState {
             set_back_ms: 0,
             history: 0,
             rewrites: Rewrites::default(),
+            recent_replies: RecentReplies::default(),
             frozen: Mutex::default(),
             metrics: Metrics::default(),
             speculations: Speculations::default(),
@@ -125,7 +143,7 @@ impl ShardState {
         scratch
     }
 
-    /// Takes the state out. The stand-in keeps its time, slots, settings and message marks, which a replica's status needs.
+    /// Moves the state out, leaving a placeholder with the time, slots, settings and message marks that a replica's status needs.
     #[must_use]
     pub fn take(&mut self) -> ShardState {
         let mut stand_in = self.scratch(self.stamp);
@@ -135,13 +153,13 @@ impl ShardState {
         std::mem::replace(self, stand_in)
     }
 
-    /// An entry of that format begins.
+    /// Starts a log entry that was written in `format`.
     pub fn set_format(&mut self, format: Format) {
         (self.logged_format, self.is_applying, self.time_limit) = (format, true, None);
         self.follow_format(format);
     }
 
-    /// The entry has ended.
+    /// Ends the current log entry.
     pub fn reset_format(&mut self) {
         (self.is_applying, self.time_limit) = (false, None);
         self.follow_format(Format::LATEST);
@@ -154,8 +172,8 @@ impl ShardState {
         self.format = format;
     }
 
-    /// Runs `act` with another time than the stamp. At an earlier one, keys that have expired since are live again
-    /// unless they were removed, which [`ShardState::sweep`] puts off for transactions and imports.
+    /// Runs `act` with the shard's time set to `time`. At an earlier time, keys that have expired since are live again unless they were
+    /// removed; [`ShardState::sweep`] delays their removal for transactions and imports.
     pub fn at_time<R>(&mut self, time: Timestamp, act: impl FnOnce(&mut ShardState) -> R) -> R {
         let stamp = std::mem::replace(&mut self.stamp, time);
         let result = act(self);
@@ -163,9 +181,11 @@ impl ShardState {
         result
     }
 
-    /// An entry has begun whose stamp `now` is the time of most clocks. If the shard's time is far ahead of that, it is set back (ADR 49).
+    /// Sets the shard's time back to `now` if a wrong clock has pushed it far ahead (ADR 49). `now` is the current log entry's
+    /// timestamp, which agrees with the clocks of most nodes.
     ///
-    /// Expired keys must not reappear, so it [stays ahead](Keyspace::is_ahead) until all of them are swept.
+    /// Keys that have expired under the wrong time must not reappear. So the time [stays ahead](Keyspace::is_ahead) until all of them
+    /// are removed, which may take several calls.
     pub fn correct_time(&mut self, now: Timestamp) {
         self.time_limit = Some(now.with_lead());
         if !self.is_ahead(self.stamp) {
@@ -181,7 +201,8 @@ impl ShardState {
         }
     }
 
-    /// The transaction that may still need an expired key, and so delays a correction.
+    /// A transaction that keeps `correct_time` from setting the time back: it began before some key expired, so that key cannot be
+    /// removed yet.
     pub fn correction_blocker(&self) -> Option<TransactionId> {
         let expiry = self.next_expiry().filter(|at| *at <= self.stamp)?;
         self.locks
@@ -190,7 +211,7 @@ impl ShardState {
             .map(|it| it.id)
     }
 
-    /// The stamp without its corrections. It never decreases.
+    /// The shard's time plus all backward corrections. It never decreases.
     pub fn steady_stamp(&self) -> Timestamp {
         Timestamp::from_millis(self.stamp.millis().saturating_add(self.set_back_ms))
     }
@@ -208,19 +229,25 @@ impl ShardState {
         &self.settings
     }
 
-    /// Sets some settings and takes others away, for the cluster; on shard 0.
+    /// Sets or unsets cluster-wide settings. Runs on shard 0.
     ///
     /// # Errors
-    /// [`SettingsFull`]: nothing is different.
+    /// If the settings would be too large, in which case nothing changes.
     pub fn change_settings(
         &mut self,
         changes: &[(&str, Option<&[u8]>)],
     ) -> Result<(), SettingsFull> {
-        self.set_settings(self.settings.changed(changes)?);
+        let changed = self.settings.changed(changes)?;
+        if self.format().lacks(base::Feature::ManyIndexes)
+            && changed.text_bytes() > Settings::BYTES_MAX
+        {
+            return Err(SettingsFull);
+        }
+        self.set_settings(changed);
         Ok(())
     }
 
-    /// Goes by what shard 0 says, unless something newer is known.
+    /// Adopts the data settings from shard 0, unless the current ones are at least as new.
     pub fn adopt_settings(&mut self, of_data: Settings) {
         if of_data.data_version() > self.settings.data_version() {
             self.set_settings(of_data);
@@ -231,10 +258,12 @@ impl ShardState {
     pub fn set_settings(&mut self, settings: Settings) {
         self.keyspace.limits = Limits::of(&settings);
         self.keyspace.eviction = Eviction::of(&settings);
+        self.keyspace.schemas.update(&self.settings, &settings);
         self.settings = settings;
     }
 
-    /// Adds a transaction behind all others. One that is here keeps its position, gains the locks and stages other commands.
+    /// Queues a transaction after all others. An already queued transaction keeps its position, adds the new locks, and replaces its staged
+    /// commands.
     pub fn lock(&mut self, holder: Holder) {
         self.keyspace.reserved_bytes += holder.reserved_bytes;
         self.keyspace.reserved_bytes -= self.locks.insert(holder);
@@ -253,13 +282,15 @@ impl ShardState {
         self.locks.decisions.remove(&id)
     }
 
-    /// The same without the consent of its coordinator.
+    /// Like [`ShardState::forget`], for a decision that the coordinator has not acknowledged. If the transaction had votes, this
+    /// changes `Locks::generation`, so that the coordinator does not mistake the missing decision for an abort.
     pub fn sweep_decision(&mut self, id: TransactionId) {
         let had_votes = self.forget(id).is_some_and(|it| it.skipped.is_some());
         self.locks.swept = self.locks.swept.wrapping_add(had_votes.into());
     }
 
-    /// Runs `act` on the import of that name and stores it; the writes in between count as the import's own.
+    /// Runs `act` on the import `name` and stores the result. Writes made by `act` count as the import's own, so they are not recorded as
+    /// conflicting writes of other clients.
     pub fn change_import<R>(
         &mut self,
         name: &[u8],
@@ -280,9 +311,8 @@ impl ShardState {
             && self.next_expiry().is_some_and(|next| next <= until)
     }
 
-    /// Removes at most `limit` of the keys that expired at or before the stamp, in the order of
-    /// (`expires_at`, slot, database, hash, key), and at most as many hash fields; how many of both it removed. A key
-    /// that expires in the year 2527 or later is never swept.
+    /// Removes at most `limit` keys that have expired by the shard's time, in the order of (`expires_at`, slot, database, hash, key), and
+    /// at most as many hash fields. Returns the total removed. A key that expires in the year 2527 or later is never swept.
     pub fn sweep(&mut self, limit: usize) -> usize {
         if self.imports.expiry_held_until() > self.stamp {
             return 0;
@@ -293,12 +323,11 @@ impl ShardState {
         }
     }
 
-    /// Visits about `count` entries of a database from a cursor on, and gives the cursor to go on from; 0
-    /// stands for the start and for the end. Entries that were there from the first call to the last are
-    /// visited exactly once if none has been renamed; the walk is in the order of (slot, hash), which
-    /// no growth changes. Expired entries are passed over but count as work.
+    /// Visits about `count` entries of a database from `cursor`, and returns the next cursor; 0 means both start and end. An entry that
+    /// exists throughout the scan and is not renamed is visited exactly once, because resizing does not change the (slot, hash) order.
+    /// Expired entries are skipped but count as work.
     ///
-    /// A call stops where the shard's range of slots ends, and before slots that are leaving: the cursor then points there.
+    /// A call stops at the end of the shard's slot range, and before slots that are moving to another shard. The cursor then points there.
     pub fn scan(
         &self,
         db: Db,
@@ -325,7 +354,7 @@ impl ShardState {
                 let entry = item.occupied();
                 let hash = self.hasher.hash(entry.key());
                 let position = Keyspace::cursor_at(slot) | hash >> (u64::BITS - CURSOR_HASH_BITS);
-                // Entries that share a position share a call, or a cursor could not tell them apart.
+                // Entries with the same position must be visited in one call, because a cursor cannot distinguish them.
                 if work >= count.max(1) && last != Some(position) {
                     return position;
                 }
@@ -339,8 +368,8 @@ impl ShardState {
         end.map_or(0, Keyspace::cursor_at)
     }
 
-    /// The memory in use, in bytes, by the allocator's size classes. Not part of the state: it depends on
-    /// how tables and strings came to their size. It includes what prepared transactions have reserved.
+    /// The memory in use, by the allocator's size classes, including the reservations of prepared transactions. It differs between
+    /// replicas, because it depends on how tables and strings have grown.
     pub fn memory_used(&self) -> usize {
         let databases = self.databases.values();
         size_of::<ShardState>()
@@ -354,9 +383,14 @@ impl ShardState {
             + self.retained_bytes()
     }
 
-    /// [`ShardState::memory_used`] without the [retained bytes](Keyspace::retained_bytes) and the second copy of keys that are
-    /// moving here: the size to which `maxmemory` applies.
+    /// [`ShardState::memory_used`] without the [retained bytes](Keyspace::retained_bytes) and the decoded keys of slots that are moving
+    /// here, which are also counted in encoded form: the size to which `maxmemory` applies.
     pub fn live_bytes(&self) -> usize {
         self.memory_used() - self.retained_bytes() - self.staging.decoded_bytes()
     }
 }
+
+const _: () = {
+    const fn is_send_and_sync<T: Send + Sync>() {}
+    is_send_and_sync::<ShardState>();
+};

@@ -1,11 +1,8 @@
-//! Where keys are stored: databases, the hash table of each slot, entries, and the index of expiry times.
+//! The ordered hash table that holds the keys of a slot or the elements of a collection, and the index of field expiries.
 
-pub(crate) mod database;
+pub(crate) mod buckets;
 pub(crate) mod deadlines;
-pub(crate) mod entry;
-pub(crate) mod expiry;
 pub(crate) mod hasher;
-pub(crate) mod places;
 pub(crate) mod prefetch;
 pub(crate) mod subtable;
 pub(crate) mod table;

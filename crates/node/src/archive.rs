@@ -1,58 +1,31 @@
-//! What a node does for the continuous backup, besides `coordinator::archive`: it reads its log, and shows the state.
+//! The state of the continuous backup in `PICCOLO STATUS`. The backup itself is in `coordinator::archive`.
 
 use std::time::Duration;
 
-use base::{ShardId, Timestamp};
-use keyspace::LogPosition;
-use shard::LogError;
-use tracing::warn;
-use wal::StoredEntry;
+use base::Timestamp;
 
-use crate::dispatch::Storage;
-use crate::transfer::read_entries;
-
-/// The status warns once the newest point is this old, or has missed two long intervals.
+/// The status warns once the newest restore point is this old, or three backup intervals old if that is longer.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The first of a replica's committed entries after `after` up to `last`, until they have so many bytes; at least one. It reads
-/// the disk.
-///
-/// # Errors
-/// [`LogError`].
-pub fn read_committed(
-    driver: &mut impl Storage,
-    shard: ShardId,
-    (after, last): (LogPosition, LogPosition),
-    bytes: usize,
-) -> Result<Vec<StoredEntry>, LogError> {
-    let wanted = driver.between_turns(shard, |replica, _| {
-        (replica.ok_or(LogError::Gone)?).committed_entries(after, last, bytes)
-    })?;
-    let entries = read_entries(driver, shard, &wanted).unwrap_or_else(|error| {
-        warn!(shard = shard.0, %error, "cannot read log entries for the backup");
-        Vec::new()
-    });
-    (Some(entries).filter(|it| !it.is_empty())).ok_or(LogError::Gone)
-}
-
-/// The state of the continuous backup, as this node has heard it.
+/// The state of the continuous backup, as last reported to this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveStatus {
     /// This node's `backup.url`.
     pub url: String,
-    /// The time of the newest point.
+    /// The time of the newest restore point.
     pub newest: Option<Timestamp>,
-    /// What fails.
+    /// The backup's current error, if any.
     pub error: Option<String>,
-    /// Whether some node has lately reported that it archives.
+    /// Whether some node has recently reported that it runs the backup.
     pub has_archiver: bool,
-    /// This node's time between two points.
+    /// The interval between restore points that is configured on this node.
     pub interval: Duration,
 }
 
 impl ArchiveStatus {
-    /// For `PICCOLO STATUS`, with a warning if one is due. `unchanged` is how long this node has heard of no newer point: the
-    /// cluster's time may be ahead of its clock.
+    /// The backup's part of `PICCOLO STATUS`, with a warning if one is due. `unchanged` is how long this node has seen no newer restore
+    /// point. The reported age is at least that, because restore points carry the cluster's time, which may be ahead of this node's
+    /// clock.
     pub(crate) fn report(
         &self,
         now: Timestamp,

@@ -9,12 +9,12 @@ use base::{NodeId, Timestamp};
 #[derive(Debug)]
 pub struct Calls<C> {
     last_id: u64,
-    /// By id and the node that was called, with the deadline on the monotonic clock.
+    /// The deadline (on the monotonic clock) and the caller of each call, by its id and the node that was called.
     pending: BTreeMap<(u64, NodeId), (Duration, C)>,
 }
 
 impl<C> Calls<C> {
-    /// The ids follow from the start of the process, so that a late answer to the node's previous process matches no call.
+    /// Derives the ids from the start time of the process, so that a late answer to the node's previous process matches no call.
     pub fn new(started: Timestamp) -> Calls<C> {
         Calls {
             last_id: started.millis() << 16,
@@ -45,7 +45,7 @@ impl<C> Calls<C> {
         ended.map(|(_, (_, caller))| caller).collect()
     }
 
-    /// Ends the calls whose deadline has come.
+    /// Ends the calls whose deadline has passed.
     pub fn expire(&mut self, now: Duration) -> Vec<C> {
         let ended = self.pending.extract_if(.., |_, (at, _)| *at <= now);
         ended.map(|(_, (_, caller))| caller).collect()

@@ -1,74 +1,77 @@
-//! What a node decides that is not a shard's own matter: founding, joining, the spread of the map, the
-//! balancer's work, and what operators want.
+//! The control plane of a node: bootstrap, joining, distribution of the cluster map, balancing and admin requests.
 //!
-//! [`Control`] hears of peers, hosts, messages, its own replicas and the time, and wants things done:
-//! [`Action`]. It reads no clock and never waits. Messages between controls may get lost, doubled and
-//! late; nothing is confirmed, everything that matters is said again each second.
+//! [`Control`] is a deterministic state machine. It takes a [`ControlInput`] with the time, and returns [`Action`]s for the driver to
+//! perform. It reads no clock and never blocks. Messages between nodes may be lost, duplicated or delayed. None is acknowledged: each node
+//! repeats its messages every second for as long as they matter.
 //!
-//! # Founding
+//! `Control` only dispatches inputs. The state belongs to its parts, one per subject. A part reads the shared [`View`] (identity, time,
+//! map, statuses and leaders) and appends actions to the [`Output`].
 //!
-//! The founders are the nodes to which the hosts of `discovery.hosts` lead. A node that holds a *proposal*
-//! has agreed to found that cluster with exactly those founders, and has it on disk.
+//! # Bootstrap
 //!
-//! 1. Nodes without a cluster introduce themselves with their list of hosts. Lists that differ are told
-//!    on both sides, and neither founds.
-//! 2. A node that has greeted every host of its list, is one of them itself, knows of no cluster and has
-//!    heard the same list and the same numbers of shards and replicas from all is ready. If its id is the lowest it draws up a proposal: a cluster id
-//!    and the whole first map.
-//! 3. A founder that is ready, sees the same founders and holds no proposal takes that one over. It is
-//!    persisted before anything is said of it. As long as any founder holds another proposal, none is drawn
-//!    up or taken over: it could not succeed and would have to be cleared away as well.
-//! 4. Whoever holds a proposal sends it to the other founders each second, which says that it agreed; they
-//!    answer that they did or why they do not. Once it has heard of the agreement of *all*, or once a peer
-//!    says that it belongs to that cluster, it makes its replicas. The cluster is founded.
-//! 5. A node that belongs to the cluster goes on to answer proposals of it with agreement.
+//! The *initial members* are the nodes that the hosts in `discovery.hosts` resolve to. A node *holds a proposal* once it has agreed to
+//! bootstrap that cluster with exactly those members, and has stored the proposal on disk.
 //!
-//! A holder never takes another proposal and joins no other cluster, whatever it hears. So a crash at any
-//! point is resumed by the resending; and what cannot be resumed, because the disk of a founder was wiped in
-//! the middle, waits for an operator: nothing is stored yet, and the folders that hold the proposal can
-//! be moved away.
+//! 1. Nodes without a cluster exchange their lists of hosts. If the lists differ, both sides report that, and neither bootstraps.
+//! 2. A node is ready when it is connected to every host of its list, is one of them, knows of no cluster, and has received the same list
+//!    and the same numbers of shards and replicas from all of them. The ready node with the lowest id creates a proposal: a cluster id and
+//!    the complete first map.
+//! 3. A ready node that sees the same members and holds no proposal accepts that one, and persists it before it answers. While any member
+//!    holds a different proposal, no node creates or accepts one: it could not succeed, and would have to be cleared too.
+//! 4. A holder sends its proposal to the other members each second, which implies its own agreement. They answer with their agreement, or
+//!    with their reason to decline. Once *all* have agreed, or a peer reports that it belongs to that cluster, the holder creates its
+//!    replicas, and the cluster exists.
+//! 5. A member of the cluster keeps answering proposals of that cluster with its agreement.
 //!
-//! **There are never two clusters of one list of hosts, as long as any founder's disk is left.** Say that *P*
-//! and *Q* were both founded, *P* drawn up first, and each by the folders of all hosts, one for each. A folder
-//! holds one proposal, so at each host the two were different folders. Each folder of *Q* had been met when
-//! *Q* was drawn up, and agreed afterwards. Had a host's folder of *Q* been there before its folder of *P*,
-//! it would have been wiped when *P*, and so *Q*, was drawn up, and could not have agreed. So at every host
-//! the folder of *P* had been wiped before that of *Q* began: nobody was left to found *P*, nor to let
-//! others join it, when *Q* was drawn up. And whoever had joined *P* at a host by then stands in the way of
-//! *Q*, for it has a cluster and agrees to nothing. A majority instead of all would not do: after two of
-//! three disks are wiped the two new nodes would found *Q* beside the third, which has the data of *P*.
-//! What remains: if the disks of all hosts are wiped, a node outside of the list that has joined before
-//! is left over with the old cluster; it is refused as a stranger. Where the list has one host this takes no more than the loss of
-//! one disk, so a node that would found alone first listens for a while whether a cluster calls that knows its address.
-//! If none calls in time there are two clusters, and the new one stops when they meet (`conflict.rs`).
+//! A holder never accepts another proposal and never joins another cluster. So after a crash at any point, resending the proposal
+//! resumes the bootstrap. If a member's disk is wiped during the bootstrap, the bootstrap cannot resume, and waits for an operator. No
+//! data is stored yet, so the operator can move aside the data directories that hold the proposal.
+//!
+//! **One list of hosts never yields two clusters while the disk of any initial member survives.** Suppose that the proposals *P* and *Q*
+//! both led to a cluster, and that *P* was proposed first.
+//!
+//! 1. Each was agreed to by one data directory per host. A directory holds only one proposal, so at each host *P* and *Q* used different
+//!    directories, and one of these was wiped before the other was created.
+//! 2. Each directory of *Q* existed when *Q* was proposed, and agreed afterwards. If it had come first at its host, it would have been
+//!    wiped before *P* was proposed, and so before *Q* was. That is a contradiction.
+//! 3. So at every host, *P*'s directory was wiped first. When *Q* was proposed, no initial member of *P* was left to bootstrap *P* or to
+//!    admit other nodes to it.
+//!
+//! If a node at one of the hosts had joined *P* by then, it blocks *Q*, because it has a cluster and agrees to no other. Agreement by a
+//! majority would not be enough: after two of three disks are wiped, the two new nodes would bootstrap *Q* beside the third, which has
+//! the data of *P*.
+//!
+//! If the disks of all listed hosts are wiped, a node outside the list keeps the old cluster, and the new cluster refuses it. With a list
+//! of one host, a single lost disk causes this. So a node that would bootstrap alone first waits a while for members of an existing
+//! cluster to connect. If none does in time, there are two clusters, and the new one stops when they meet (`conflict.rs`).
 //!
 //! # Joining
 //!
-//! A node without cluster and proposal that greets a peer with a cluster asks it to join. Any member passes
-//! this on to the node that leads shard 0; the change of the map is the decision, and the member answers
-//! with the map once it has it. Members ask in the same way after each start, so that the map has their
-//! incarnation, the mark of their folder ([`base::Lineage`]) and their addresses. Whoever was removed stops with the reason, as does who has
-//! started from an older copy of its folder (`old_copy.rs`). Control hears only of peers that the handshake has authenticated.
+//! A node with neither a cluster nor a proposal sends a join request to any peer that has a cluster. That member forwards it to the leader
+//! of shard 0. The change of the map is the decision, and the member answers with the map once it has received it. Members send the same
+//! request after each start, so that the map records their incarnation (start count), their addresses and the mark of their data directory
+//! ([`base::Lineage`]). A removed node stops with the reason, and so does a node that has started from an old copy of its data directory
+//! (`old_copy.rs`). Control sees only peers that the handshake has authenticated.
 //!
-//! # The map
+//! # The cluster map
 //!
-//! Shard 0 has it. Nodes tell each other its epoch with their status; the leader of shard 0 sends a newer one to all,
-//! and any other node does if that has not helped. What
-//! it lists for this node as a learner and is not there is created; what is there and was taken off it is
-//! destroyed. A voter is never created: it would have forgotten its votes. The exception are the initial voters
-//! of a shard that a resize adds (`shard_set.rs`).
+//! Shard 0 stores the map. Each node includes the epoch of its map in its status. The leader of shard 0 sends a newer map to all nodes,
+//! and any other node sends it to a peer that stays behind. A node creates the learners that the map lists for it, and destroys the
+//! replicas that the map has dropped. It never creates a voter, which would have forgotten its votes. The exception is an initial voter of
+//! a shard that a resize adds (`replicas.rs`).
 //!
 //! # Balancing
 //!
-//! Where shard 0 is led, [`meta::plan`] is asked each second, and its steps are passed on to the leaders of the
-//! shards. The orders carry the term of shard 0, so that those of a leader that was deposed are not heard
-//! any more. Steps that get lost come again. Large clusters limit how often they plan and send the map (`throttle.rs`).
+//! The leader of shard 0 calls [`cluster_map::plan`] each second, and sends the steps as orders to the leaders of the shards. Orders carry
+//! the term of shard 0, so those of a deposed leader are ignored. A lost step is planned again. Large clusters limit how often they plan
+//! and send the map (`throttle.rs`).
 //!
-//! It leaves out: connections, what becomes of requests, snapshots, and how replicas are made.
+//! Connections, client requests, snapshots and the creation of replicas are outside this module.
 
 mod action;
 mod admin;
 mod balance;
+mod bootstrap;
 mod clocks;
 mod comparison;
 mod conflict;
@@ -76,36 +79,69 @@ mod consistency;
 mod damage;
 mod events;
 mod forwarding;
-mod founding;
 mod health;
 pub(crate) mod history;
 pub(crate) mod holds;
-pub(crate) mod imports;
+mod imports;
 mod input;
 mod join;
+mod leaders;
 mod message;
 mod old_copy;
+mod orders;
+mod output;
 mod peers;
 mod placement;
 mod proposal;
 mod readiness;
-pub(crate) mod recovery;
+mod recovery;
+mod replicas;
 mod report;
 mod resize;
-mod shard_set;
 mod spread;
 mod stalls;
+mod state;
+mod status_diff;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod upgrade;
+mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
-use base::layout::Versioned;
-use base::{ClusterId, Moment, NodeId, ReplicaId, Rng, ShardId, Timestamp};
-use meta::{ClusterMap, Membership, NodeStatus};
+use base::layout::{Decoded, Versioned};
+use base::{Moment, NodeId, ShardId, Timestamp};
+use cluster_map::{ClusterMap, NodeStatus, Outcome, Rejected, SlowNodes};
+use serde_json::json;
+use shard::{Refusal, Ticket};
 use thiserror::Error;
+
+use balance::Balancer;
+use bootstrap::{Bootstrap, Step};
+use clocks::Clocks;
+use conflict::Conflicts;
+use consistency::Checks;
+use events::Recorder;
+use forwarding::Pending;
+use health::HealthTracker;
+use holds::Holds;
+use join::Joining;
+use message::Message;
+use old_copy::CopyCheck;
+use orders::{Orders, Purpose};
+use output::Output;
+use proposal::Proposal;
+use readiness::Readiness;
+use recovery::LostNodes;
+use replicas::LocalReplicas;
+use resize::Resizer;
+use spread::Spread;
+use state::StateTracker;
+use upgrade::Upgrade;
+use view::View;
 
 pub use action::{Action, ClusterState, ShardOrder};
 pub use admin::AdminCommand;
@@ -115,117 +151,55 @@ pub use health::Vitals;
 pub use input::{AuditClass, ControlConfig, ControlInput, HostState, HostView, PeerInfo, Restored};
 pub use resize::TaskOutcome;
 
-use balance::Balancer;
-use conflict::Conflicts;
-use consistency::Checks;
-use founding::Founding;
-use join::Joining;
-use message::{Introduction, Message, Shape};
-use peers::Peers;
-use proposal::Proposal;
-use readiness::Readiness;
-use spread::{Dialled, Leader};
-use throttle::Throttle;
-
-/// How often what matters is said again.
+/// The interval of periodic work and of repeated messages.
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The shard that has the map.
+/// The shard that stores the cluster map.
 const META: ShardId = ShardId(0);
 
-/// What the folder of a node says of its cluster cannot be relied upon.
+/// The cluster state in the node's data directory is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
-    /// The proposal that the node agreed to cannot be read.
+    /// The stored bootstrap proposal cannot be decoded.
     #[error(
         "cannot read the stored bootstrap proposal: {0}; this node has no data yet, so move its data directory \
          aside and restart it"
     )]
-    Founding(#[from] meta::DecodeError),
+    Founding(#[from] cluster_map::DecodeError),
 }
 
-/// The part of a node that decides what is not a shard's own matter.
+/// The control plane of a node: membership, the cluster map, balancing and admin requests.
 #[derive(Debug)]
 pub struct Control {
-    config: ControlConfig,
-    chance: Rng,
-    started: Duration,
+    view: View,
+    /// When the work of each second is due next.
     next_second: Duration,
     stopped: bool,
-    cluster: Option<ClusterId>,
-    peers: Peers,
-    founding: Founding,
+    bootstrap: Bootstrap,
     joining: Joining,
-    /// The members of the map that this node started with.
-    old_members: BTreeSet<NodeId>,
-    /// The newest that is known.
-    map: Option<ClusterMap>,
-    /// Whether somebody has told the map, or an epoch that is no newer, since this node started.
-    map_is_current: bool,
-    dialled: BTreeMap<NodeId, Dialled>,
-    /// Where the turns were told that replicas are.
-    placed: BTreeMap<ShardId, Vec<NodeId>>,
-    /// The members that an operator has declared lost.
-    lost: BTreeSet<NodeId>,
-    /// Names of nodes that were seen to leave the map.
-    former_names: BTreeMap<NodeId, String>,
-    /// What this node told of itself last.
-    own: Option<NodeStatus>,
-    /// The replicas that this node has, or was told to have.
-    local: BTreeSet<(ShardId, ReplicaId)>,
-    leaders: BTreeMap<ShardId, Leader>,
-    /// When each shard's leader was last heard of, from itself, and its members then.
-    led: BTreeMap<ShardId, (Duration, Membership)>,
-    /// The time of the last input.
-    now: Duration,
-    wall: Timestamp,
-    /// The epoch of the last map that came from this node's replica of shard 0.
-    applied_epoch: u64,
-    /// The highest term of shard 0 in which orders were heard.
-    orders_term: u64,
-    round_trips: BTreeMap<NodeId, Duration>,
-    clocks: clocks::Clocks,
-    health: health::Records,
-    /// With the time at which its newest point was first heard of.
-    archive: Option<(crate::ArchiveStatus, Duration)>,
-    balancer: Balancer,
-    resizer: resize::Resizer,
-    pending: forwarding::Pending,
-    checks: BTreeMap<ShardId, Checks>,
-    stalls: stalls::Stalls,
-    readiness: Readiness,
+    upgrade: Upgrade,
+    copy_check: CopyCheck,
     conflicts: Conflicts,
-    copy_check: old_copy::CopyCheck,
-    recorder: events::Recorder,
-    /// As told.
-    forming: Option<String>,
-    /// As told.
-    state: Option<ClusterState>,
-    /// Whether it may be another one by now.
-    state_is_stale: bool,
-    /// The balancer's next step need not wait for its second: the map or the voters of a shard have changed.
-    balance_is_due: bool,
-    /// Statuses have arrived that the next tick evaluates.
-    refresh_is_due: bool,
-    /// Of evaluating all statuses, of the balancer's plan, and of sending a new map to all nodes.
-    evaluation: Throttle,
-    planning: Throttle,
-    broadcast: Throttle,
-    /// Of storing and sending a map in which only settings are new that take no access away.
-    new_settings: Throttle,
-    /// Those of the last map that was adopted.
-    settings: keyspace::Settings,
-    /// Those in force on this node, which gets changes before its map has them.
-    pub(crate) newest_settings: std::sync::Arc<keyspace::Settings>,
-    /// What was told last of [`Action::Voters`].
-    voters: usize,
+    spread: Spread,
+    replicas: LocalReplicas,
+    orders: Orders,
+    balancer: Balancer,
+    resizer: Resizer,
+    pending: Pending,
+    lost: LostNodes,
+    checks: Checks,
+    health: HealthTracker,
+    clocks: Clocks,
+    state: StateTracker,
+    readiness: Readiness,
+    recorder: Recorder,
 }
 
 impl Control {
-    /// Of a node that starts. It does nothing before the first input.
+    /// Creates the control plane of a starting node. It emits no action before the first input.
     ///
     /// # Errors
-    /// [`RestoreError`].
+    /// Fails if the stored bootstrap proposal cannot be decoded.
     pub fn new(
         mut config: ControlConfig,
         restored: Restored,
@@ -234,84 +208,51 @@ impl Control {
         config.hosts.sort_unstable();
         config.hosts.dedup();
         let cluster = restored.cluster;
-        // A node that belongs to a cluster has done with the proposal, if there was one.
+        // A node that has a cluster no longer needs its proposal.
         let proposal = match restored.founding {
             Some(bytes) if cluster.is_none() => Some(Proposal::decode(&bytes)?),
             _ => None,
         };
         let map = restored.map.filter(|map| Some(map.cluster) == cluster);
-        let members = map.iter().flat_map(|map| map.nodes.keys().copied());
         Ok(Control {
-            old_members: members.collect(),
-            chance: Rng::new(config.seed),
-            started: now.monotonic,
             next_second: now.monotonic,
             stopped: false,
-            cluster,
-            peers: Peers::default(),
-            founding: Founding::new(proposal),
+            bootstrap: Bootstrap::new(proposal, config.seed),
             joining: Joining::default(),
-            map,
-            map_is_current: false,
-            dialled: BTreeMap::new(),
-            placed: BTreeMap::new(),
-            lost: BTreeSet::new(),
-            former_names: BTreeMap::new(),
-            own: None,
-            local: BTreeSet::new(),
-            leaders: BTreeMap::new(),
-            led: BTreeMap::new(),
-            now: Duration::ZERO,
-            wall: now.wall,
-            applied_epoch: 0,
-            orders_term: 0,
-            round_trips: BTreeMap::new(),
-            clocks: clocks::Clocks::default(),
-            health: health::Records::new(config.election, now.monotonic),
-            archive: None,
-            balancer: Balancer::default(),
-            resizer: resize::Resizer::default(),
-            pending: forwarding::Pending::new(now.wall),
-            checks: BTreeMap::new(),
-            stalls: BTreeMap::new(),
-            readiness: Readiness::default(),
+            upgrade: Upgrade::default(),
+            copy_check: CopyCheck::default(),
             conflicts: Conflicts::default(),
-            copy_check: old_copy::CopyCheck::default(),
-            recorder: events::Recorder::default(),
-            forming: None,
-            state: None,
-            state_is_stale: true,
-            balance_is_due: false,
-            refresh_is_due: false,
-            evaluation: Throttle::default(),
-            planning: Throttle::default(),
-            broadcast: Throttle::default(),
-            new_settings: Throttle::default(),
-            settings: keyspace::Settings::default(),
-            newest_settings: std::sync::Arc::default(),
-            voters: 0,
-            config,
+            spread: Spread::default(),
+            replicas: LocalReplicas::default(),
+            orders: Orders::default(),
+            balancer: Balancer::new(map.as_ref()),
+            resizer: Resizer::default(),
+            pending: Pending::new(now.wall),
+            lost: LostNodes::default(),
+            checks: Checks::default(),
+            health: HealthTracker::new(config.election, now.monotonic),
+            clocks: Clocks::default(),
+            state: StateTracker::new(),
+            readiness: Readiness::default(),
+            recorder: Recorder::default(),
+            view: View::new(config, cluster, map, now),
         })
     }
 
-    /// The newest map that this node knows.
-    pub fn map(&self) -> Option<&ClusterMap> {
-        self.map.as_ref()
-    }
-
-    /// Hears what happened at that time and appends what is to be done.
+    /// Handles one input that occurred at `now`, and appends the resulting actions.
     pub fn handle(&mut self, now: Moment, input: ControlInput, actions: &mut Vec<Action>) {
         if self.stopped {
             return;
         }
-        self.wall = now.wall;
-        self.now = now.monotonic;
-        if self.awaits_reports() {
-            self.handle_waiting(input, actions);
+        self.view.set_time(now);
+        let mut out = Output::new(std::mem::take(actions));
+        if self.copy_check.is_waiting() {
+            self.on_input_while_waiting(input, &mut out);
         } else {
-            self.take_input(input, actions);
-            self.do_due_work(actions);
+            self.on_input(input, &mut out);
+            self.do_due_work(&mut out);
         }
+        *actions = out.into_actions();
         if let Some(stop) = actions
             .iter()
             .position(|action| matches!(action, Action::Stop(_)))
@@ -321,297 +262,683 @@ impl Control {
         }
     }
 
-    fn take_input(&mut self, input: ControlInput, actions: &mut Vec<Action>) {
-        let now = self.now;
+    fn on_input(&mut self, input: ControlInput, out: &mut Output) {
+        let now = self.view.now();
         match input {
-            ControlInput::Greeted(info) => self.greeted(info, now, actions),
+            ControlInput::Greeted(info) => self.on_connected(info, out),
             ControlInput::Lost(node) => {
-                self.peers.lost(node, now);
-                self.pending.lost(node, actions);
-                self.refresh_leaders(actions);
+                self.view.peers_mut().lost(node, now);
+                self.pending.lost(node, out);
+                self.refresh_leaders(out);
             }
             ControlInput::PeerCluster { node, cluster } => {
-                if let Some(peer) = self.peers.get_mut(node) {
-                    peer.info.cluster = Some(cluster);
-                    self.hurry(now);
+                if self.view.peers_mut().set_cluster(node, cluster) {
+                    self.resend_now();
                 }
             }
             ControlInput::Hosts(views) => {
-                self.founding.hear_hosts(views);
-                self.introduce_to_all(actions);
+                self.bootstrap.set_hosts(views);
+                self.bootstrap.introduce_to_all(&self.view, out);
             }
-            ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
-            ControlInput::Clusters { own, foreign } => self.update_conflicts(own, foreign, actions),
-            ControlInput::Outdated(nodes) => self.note_outdated(&nodes),
+            ControlInput::Message { from, bytes } => self.on_message(from, &bytes, out),
+            ControlInput::Clusters { own, foreign } => {
+                if self.conflicts.update(&self.view, own, foreign, out) {
+                    self.state.mark_stale();
+                }
+            }
+            ControlInput::Outdated(nodes) => self.conflicts.note_outdated(&self.view, &nodes),
             ControlInput::RefusedAsCopy(by) => {
-                self.bar_as_copy(
+                old_copy::bar_as_copy(
                     &format!("the node at {by} has seen a later state of it"),
-                    actions,
+                    out,
                 );
             }
-            ControlInput::Unproven(member) => self.founding.unproven = Some((member, now)),
+            ControlInput::Unproven(member) => self.bootstrap.note_unproven(member, now),
+            ControlInput::OldRelease(node, text) => {
+                self.upgrade.note_refusal(&self.view, node, text);
+                self.state.mark_stale();
+            }
             ControlInput::Tick => {
-                if self.refresh_is_due {
-                    self.evaluation.request();
-                }
-                self.retry_pending(actions);
+                self.state.tick();
+                self.run_pending(None, out);
             }
-            ControlInput::ShareEvents => self.share_events(actions),
-            ControlInput::Audited(class, text) => self.record_admin(class, &text),
-            ControlInput::HoldJoins(is_held) => self.joining.is_held = is_held,
+            ControlInput::ShareEvents => self.recorder.share(&self.view, out),
+            ControlInput::Audited(class, text) => {
+                self.recorder.record_admin(&self.view, class, &text);
+            }
+            ControlInput::HoldJoins(is_held) => self.joining.hold(is_held),
             ControlInput::Map(map) => {
-                self.map_is_current |= map.epoch >= self.epoch();
-                self.applied_epoch = map.epoch;
-                self.adopt(map, actions);
+                self.view.set_applied_epoch(map.epoch);
+                self.adopt(map, out);
             }
-            ControlInput::Status(status) => self.hear_own_status(status, actions),
-            ControlInput::Vitals(vitals) => self.take_vitals(vitals, actions),
-            ControlInput::RoundTrips(round_trips) => self.round_trips = round_trips,
+            ControlInput::Status(status) => self.on_own_status(status, out),
+            ControlInput::Vitals(vitals) => {
+                if self
+                    .health
+                    .on_vitals(&self.view, &mut self.recorder, vitals, out)
+                {
+                    self.state.mark_stale();
+                }
+            }
+            ControlInput::RoundTrips(round_trips) => {
+                self.view.peers_mut().set_round_trips(round_trips);
+            }
             ControlInput::ChangeDone { ticket, outcome } => {
-                self.change_done(ticket, outcome, actions);
+                self.on_change_done(ticket, outcome, out);
             }
-            ControlInput::Archive(status) => {
-                let same = self
-                    .archive
-                    .take()
-                    .filter(|it| it.0.newest == status.newest);
-                self.archive = Some((status, same.map_or(now, |it| it.1)));
+            ControlInput::Archive(status) => self.view.set_archive(status),
+            ControlInput::Spanning(usage) => self.resizer.note_spanning(&self.view, &usage),
+            ControlInput::Measured(sizes) => {
+                let observed = self.balancer.observe(&self.view, &self.health);
+                self.resizer
+                    .place_libraries(&self.view, &observed, sizes, out);
             }
-            ControlInput::Spanning(usage) => self.note_spanning(&usage),
-            ControlInput::Measured(sizes) => self.place_libraries(sizes, actions),
-            ControlInput::TaskDone { number, outcome } => self.task_done(number, outcome),
-            ControlInput::Admin { ticket, command } => self.admin(ticket, command, actions),
+            ControlInput::TaskDone { number, outcome } => self.resizer.task_done(number, outcome),
+            ControlInput::Admin { ticket, command } => self.on_admin(ticket, command, out),
         }
     }
 
-    fn do_due_work(&mut self, actions: &mut Vec<Action>) {
-        let now = self.now;
-        self.evaluate_statuses(actions);
-        self.keep_settings(actions);
-        self.push_map(actions);
+    /// Handles an input while the shards may not start, because [`CopyCheck`] waits for the peers to confirm that this node's data
+    /// directory is not an old copy. Most inputs are dropped then.
+    fn on_input_while_waiting(&mut self, input: ControlInput, out: &mut Output) {
+        let now = self.view.now();
+        match input {
+            ControlInput::Greeted(info) => {
+                let node = info.node;
+                self.on_connected(info, out);
+                self.copy_check.send_positions(node, out);
+            }
+            ControlInput::Lost(node) => self.view.peers_mut().lost(node, now),
+            ControlInput::Message { from, bytes } => self.on_message(from, &bytes, out),
+            ControlInput::Tick => {
+                self.state.report_forming(old_copy::WAITING.into(), out);
+                self.view.dial(out);
+            }
+            ControlInput::PeerCluster { .. }
+            | ControlInput::Hosts(_)
+            | ControlInput::RefusedAsCopy(_)
+            | ControlInput::OldRelease(..)
+            | ControlInput::Audited(..)
+            | ControlInput::Admin { .. } => self.on_input(input, out),
+            _ => {}
+        }
+        if let Some(statuses) = self.copy_check.end_wait(&self.view, out) {
+            self.state.end_forming();
+            for (node, status) in statuses {
+                self.on_status(node, status, out);
+            }
+        }
+    }
+
+    fn do_due_work(&mut self, out: &mut Output) {
+        let now = self.view.now();
+        self.evaluate_statuses(out);
+        self.spread.store_deferred(&self.view, out);
+        self.spread.broadcast_if_due(&self.view, out);
         if now >= self.next_second {
             self.next_second = now + SECOND;
-            self.each_second(now, actions);
-        } else if self.balance_is_due || self.planning.is_due(now) {
-            self.balance(now, actions);
+            self.each_second(out);
+        } else if self.balancer.is_due(now) || self.resizer.is_due() {
+            self.balance(out);
         }
-        if self.cluster.is_none() {
-            self.form(now, actions);
+        if self.view.cluster().is_none() {
+            let step = match self.upgrade.refusal(&self.view) {
+                // A peer was refused because it runs an old release. This node may have belonged to that peer's cluster and lost its
+                // disk, so it must not bootstrap a new cluster.
+                Some(text) if self.view.peers().clusters().is_empty() => Step::Wait(text.into()),
+                _ => self.bootstrap.advance(&self.view, out),
+            };
+            self.on_bootstrap_step(step, out);
+        } else if upgrade::is_pending(&self.view) {
+            self.state
+                .report_forming(self.upgrade.reason(&self.view), out);
+        } else {
+            self.state.end_forming();
         }
-        if std::mem::take(&mut self.state_is_stale) {
-            self.tell_state(actions);
-            self.check_readiness(actions);
+        if self.state.take_stale() {
+            let state = self.cluster_state();
+            self.state.report(&self.view, state, out);
+            let observe = || self.balancer.observe(&self.view, &self.health);
+            self.readiness.update(&self.view, state, observe, out);
         }
     }
 
-    fn greeted(&mut self, info: PeerInfo, now: Duration, actions: &mut Vec<Action>) {
-        let node = info.node;
-        self.warn_of_shared_address(&info, actions);
-        if self.is_fenced(node) {
-            // It is not dialled when it has gone.
-            actions.push(Action::Forget(node));
-            return self.turn_away(&info, actions);
+    fn each_second(&mut self, out: &mut Output) {
+        self.state.mark_stale();
+        self.bootstrap.introduce_to_all(&self.view, out);
+        self.view.dial(out);
+        self.joining.rejoin(&self.view, &mut self.orders, out);
+        self.upgrade.report_old_member(&self.view, out);
+        (self.upgrade).raise_absent_nodes(&self.view, &self.lost, &mut self.orders, out);
+        join::add_key(&self.view, &mut self.orders, out);
+        self.balance(out);
+        self.checks.start_due(&self.view, out);
+        damage::repair(&self.view, out);
+        self.state.update_stalls(&self.view);
+    }
+
+    fn balance(&mut self, out: &mut Output) {
+        let (orders, resizer) = (&mut self.orders, &mut self.resizer);
+        (self.balancer).run(&self.view, orders, resizer, &self.health, out);
+    }
+
+    fn cluster_state(&self) -> ClusterState {
+        let (view, checks, conflicts) = (&self.view, &self.checks, &self.conflicts);
+        (self.state).cluster_state(view, checks, conflicts, &self.copy_check, &self.health)
+    }
+
+    fn on_connected(&mut self, info: PeerInfo, out: &mut Output) {
+        let (node, now) = (info.node, self.view.now());
+        self.view
+            .peers()
+            .warn_of_shared_address(self.view.local(), &info, out);
+        if self.lost.is_fenced(&self.view, node) {
+            // The node was declared lost in a recovery, and is shut out (*fenced*). It must not be redialled after it disconnects.
+            out.push(Action::Forget(node));
+            return recovery::reject_fenced(&self.view, &info, out);
         }
         self.conflicts.resolve(&info.address);
         let name = info.name.clone();
-        self.peers.greeted(info, now);
-        if let Some(warning) = self.shared_names().remove(&*name) {
-            self.log(true, warning, actions);
+        self.view.peers_mut().connected(info, now);
+        if let Some(warning) = self.view.shared_names().remove(&*name) {
+            out.warn(warning);
         }
-        self.hurry(now);
-        if self.cluster.is_some() && !self.is_noted() {
-            // As long as the map does not know this start, an older copy of the folder would pass for it.
+        self.resend_now();
+        if self.view.cluster().is_some() && !self.view.is_registered() {
+            // Register this start at once: until the map has it, an old copy of the data directory could pass for this node.
             self.next_second = now;
         }
-        if let Some(cluster) = self.cluster {
-            if let Some(own) = &self.own
-                && self.peers.of_cluster(cluster).any(|(peer, _)| peer == node)
+        if let Some(cluster) = self.view.cluster() {
+            if let Some(own) = self.view.own()
+                && self.view.peers().is_of_cluster(node, Some(cluster))
             {
                 let status = Message::Status(own.clone());
-                self.send(node, &status, actions);
+                out.send(node, &status);
             }
         } else {
-            self.introduce(node, actions);
+            self.bootstrap.introduce(&self.view, node, out);
         }
     }
 
-    /// What waits for its second to pass need not, as something has changed.
-    fn hurry(&mut self, now: Duration) {
-        self.founding.resend_at = now;
-        self.joining.ask_at = now;
+    /// Resends the bootstrap proposal or the join request at once, because the peers have changed.
+    fn resend_now(&mut self) {
+        self.bootstrap.resend_now(self.view.now());
+        self.joining.resend_now(self.view.now());
     }
 
-    fn heard(&mut self, from: NodeId, bytes: &[u8], now: Duration, actions: &mut Vec<Action>) {
-        if !self.peers.is_alive(from) {
+    fn on_message(&mut self, from: NodeId, bytes: &[u8], out: &mut Output) {
+        if !self.view.peers().is_alive(from) {
             return;
         }
         let message = match Message::decode(bytes) {
             Ok(Some(message)) => message,
             Ok(None) => return,
             Err(error) => {
-                // Each would come again every second.
-                let is_first = self
-                    .peers
-                    .get_mut(from)
-                    .is_some_and(|peer| !std::mem::replace(&mut peer.is_garbled, true));
-                if is_first {
-                    let text = format!("cannot decode messages from {}: {error}", self.title(from));
-                    self.log(true, text, actions);
+                // Warn only once, since the peer repeats its messages every second.
+                if self.view.peers_mut().mark_garbled(from) {
+                    let text = format!(
+                        "cannot decode messages from {}: {error}",
+                        self.view.title(from)
+                    );
+                    out.warn(text);
                 }
                 return;
             }
         };
-        let is_fellow = self.peers.is_of_cluster(from, self.cluster);
-        if self.awaits_reports() && !matches!(message, Message::NotJoined { .. }) {
-            if is_fellow {
-                self.hear_waiting(from, message, actions);
+        let is_member = self.view.peers().is_of_cluster(from, self.view.cluster());
+        if self.copy_check.is_waiting() && !matches!(message, Message::NotJoined { .. }) {
+            if is_member {
+                self.copy_check.on_message(&self.view, from, message, out);
             }
             return;
         }
         match message {
-            Message::Hosts(introduction) => self.hear_introduction(from, introduction),
-            Message::Proposal(proposal) => self.hear_proposal(from, proposal, now, actions),
-            Message::Accepted { cluster } => self.founding.hear_accepted(from, cluster),
-            Message::Declined { cluster, why } => self.founding.hear_declined(from, cluster, why),
-            Message::Join(founder) => self.hear_join(from, founder, now, actions),
-            Message::Joined(map) => self.hear_joined(from, map, actions),
+            Message::Hosts(introduction) => {
+                self.view.peers_mut().set_introduction(from, introduction);
+            }
+            Message::Proposal(proposal) => {
+                if let Some(step) = self.bootstrap.on_proposal(&self.view, from, proposal, out) {
+                    self.on_bootstrap_step(step, out);
+                }
+            }
+            Message::Accepted { cluster } => self.bootstrap.on_accepted(from, cluster),
+            Message::Declined { cluster, why } => self.bootstrap.on_declined(from, cluster, why),
+            Message::Join(founder) => {
+                self.joining
+                    .on_join(&self.view, &mut self.orders, from, founder, out);
+            }
+            Message::Joined(map) => {
+                if join::on_joined(&self.view, &self.bootstrap, from, &map, out) {
+                    self.enter_cluster(map, out);
+                }
+            }
             Message::NotJoined {
                 node,
                 incarnation,
                 forever,
                 why,
             } => {
-                self.hear_not_joined(from, (node, incarnation), forever, why, actions);
+                self.joining.on_not_joined(
+                    &self.view,
+                    &self.bootstrap,
+                    from,
+                    (node, incarnation),
+                    (forever, why),
+                    out,
+                );
             }
-            // What follows is among members alone.
-            _ if !is_fellow => {}
-            Message::Status(status) if !self.passes_copy_check(from, &status, actions) => {}
-            Message::Status(status) => self.hear_status(from, status, actions),
-            Message::Positions(theirs) => self.answer_positions(from, &theirs, actions),
-            Message::Map(map) if self.fences_sender(from, &map, actions) => {}
+            _ if is_member => self.on_member_message(from, message, out),
+            _ => {}
+        }
+    }
+
+    /// Handles the messages that count only if they come from a node of this cluster.
+    fn on_member_message(&mut self, from: NodeId, message: Message, out: &mut Output) {
+        match message {
+            Message::Hosts(_)
+            | Message::Proposal(_)
+            | Message::Accepted { .. }
+            | Message::Declined { .. }
+            | Message::Join(_)
+            | Message::Joined(_)
+            | Message::NotJoined { .. } => unreachable!("handled for any peer"),
+            Message::Status(status) if !self.copy_check.passes(&self.view, from, &status, out) => {}
+            Message::Status(status) => self.on_status(from, status, out),
+            Message::Positions(theirs) => {
+                old_copy::answer_positions(&self.view, from, &theirs, out);
+            }
+            Message::Map(map) if recovery::revives_lost_nodes(&self.view, from, &map) => {
+                self.fence(from, out);
+            }
             Message::Map(map) => {
-                self.map_is_current |= map.epoch >= self.epoch();
-                self.take_shared_settings(&map, actions);
-                self.adopt(map, actions);
+                recovery::take_shared_settings(&self.view, &map, out);
+                self.adopt(map, out);
             }
             Message::Order { term, shard, order } => {
-                self.hear_order(term, shard, order, actions);
+                self.orders.on_order(&self.view, term, shard, order, out);
             }
             Message::Command { id, command } => {
-                let answer = self.execute(command, now, actions);
-                self.send(from, &Message::Answer { id, answer }, actions);
+                let answer = admin::execute(
+                    &self.view,
+                    &mut self.orders,
+                    &mut self.balancer,
+                    &mut self.resizer,
+                    &self.health,
+                    command,
+                    out,
+                );
+                out.send(from, &Message::Answer { id, answer });
             }
-            Message::EventDigest(digest) => {
-                let events = self.recorder.history.beyond(&digest);
-                if !events.is_empty() {
-                    self.send(from, &Message::Events(events), actions);
+            Message::EventDigest(digest) => self.recorder.answer_digest(from, &digest, out),
+            Message::Events(events) => self.recorder.merge(events),
+            Message::Health(health) => {
+                if self.health.on_health(&self.view, from, health, out) {
+                    self.state.mark_stale();
                 }
             }
-            Message::Events(events) => self.merge_events(events),
-            Message::Health(health) => self.receive_health(from, health, actions),
             Message::KeepLeading(shard) => {
-                actions.extend(self.has_replica(shard).then_some(Action::Shard {
+                out.extend(self.replicas.contains(shard).then_some(Action::Shard {
                     shard,
                     order: ShardOrder::KeepLeading,
                 }));
             }
-            Message::Recover(lost) => self.pursue_recovery(&lost, actions),
+            Message::Recover(lost) => self.pursue_recovery(&lost, out),
             Message::Answer { id, answer } => {
-                actions.extend(self.pending.answered(from, id, answer));
+                out.extend(self.pending.answered(from, id, answer));
             }
         }
     }
 
-    fn each_second(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        self.state_is_stale = true;
-        self.introduce_to_all(actions);
-        self.dial(actions);
-        self.rejoin(now, actions);
-        self.add_key(now, actions);
-        self.balance(now, actions);
-        self.start_due_checks(actions);
-        self.repair_damage(actions);
-        self.watch_stalls();
-    }
-
-    /// Who this node is.
-    fn node(&self) -> NodeId {
-        self.config.local.node
-    }
-
-    /// The epoch of its map, 0 without one.
-    fn epoch(&self) -> u64 {
-        self.map.as_ref().map_or(0, |map| map.epoch)
-    }
-
-    fn send(&self, to: NodeId, message: &Message, actions: &mut Vec<Action>) {
-        let bytes = message.encode();
-        actions.push(Action::Send { to, bytes });
-    }
-
-    fn log(&self, warning: bool, text: String, actions: &mut Vec<Action>) {
-        actions.push(Action::Log { warning, text });
-    }
-
-    fn stop(&self, why: String, actions: &mut Vec<Action>) {
-        actions.push(Action::Stop(why));
-    }
-
-    /// Stops this node, and keeps it from starting again on this data: the evidence may be out of reach by then.
-    fn bar(&self, why: String, actions: &mut Vec<Action>) {
-        actions.push(Action::Bar(why.clone()));
-        self.stop(why, actions);
-    }
-
-    /// Tells why there is no cluster, if that is news.
-    fn tell_forming(&mut self, reason: String, actions: &mut Vec<Action>) {
-        if self.forming.as_ref() != Some(&reason) {
-            self.forming = Some(reason.clone());
-            actions.push(Action::Forming(reason));
+    fn on_bootstrap_step(&mut self, step: Step, out: &mut Output) {
+        match step {
+            Step::Wait(reason) => self.state.report_forming(reason, out),
+            Step::Join(cluster) => {
+                let reason = self.joining.ask_to_join(&self.view, cluster, out);
+                self.state.report_forming(reason, out);
+            }
+            Step::Start(map) => {
+                self.replicas.note_bootstrap(&self.view, &map);
+                self.enter_cluster(*map, out);
+            }
         }
     }
 
-    /// Tells how the cluster is doing, if that is news.
-    fn tell_state(&mut self, actions: &mut Vec<Action>) {
-        let state = self.cluster_state();
-        if self.state != Some(state) {
-            self.state = Some(state);
-            actions.push(Action::State(state));
+    /// Makes this node a member of the map's cluster, unless it is one already, and adopts the map.
+    fn enter_cluster(&mut self, map: ClusterMap, out: &mut Output) {
+        if self.view.cluster().is_none() {
+            self.view.set_cluster(map.cluster);
+            self.state.end_forming();
+            out.push(Action::SetCluster(map.cluster));
         }
-        let voters = self.least_voters();
-        if self.voters != voters {
-            self.voters = voters;
-            actions.push(Action::Voters(voters));
+        self.adopt(map, out);
+    }
+
+    /// Replaces this node's map if the given one is newer, and lets each part follow it.
+    fn adopt(&mut self, map: ClusterMap, out: &mut Output) {
+        self.replicas.note_epoch(&self.view, map.epoch);
+        if !spread::is_adoptable(&self.view, &map, out) {
+            return;
+        }
+        // These steps compare the new map with the old one in the view.
+        let keeps_access = self.view.follow_settings(&map);
+        let is_deferred = self.spread.store(&self.view, &map, keeps_access, out);
+        self.recorder.record_map(&self.view, &map);
+        replicas::announce_format(&self.view, &map, out);
+        if let Some(kept) = replicas::kept_shards(&self.view, &map) {
+            self.replicas.retain_shards(&kept);
+            self.view.retain_shards(&kept);
+            self.checks.retain_shards(&kept);
+            self.readiness.retain_shards(&kept);
+            replicas::announce_shard_count(&self.view, &map, out);
+        }
+
+        self.view.set_map(map);
+        self.balancer.request_round();
+        self.view.dial(out);
+        self.replicas.announce_placements(&self.view, out);
+        self.refresh_leaders(out);
+        self.replicas.reconcile(&self.view, out);
+        self.joining.answer_admitted(&self.view, out);
+        if self.view.leads_meta() && !is_deferred {
+            self.spread.broadcast(&self.view, out);
         }
     }
 
-    /// What cluster this node would found.
-    fn shape(&self) -> Shape {
-        Shape {
-            shards: self.config.shards,
-            replicas: self.config.replicas,
+    fn on_own_status(&mut self, mut status: NodeStatus, out: &mut Output) {
+        let Some(cluster) = self.view.cluster() else {
+            return;
+        };
+        status.epoch = self.view.epoch();
+        self.replicas.note_status(&status);
+        let peers = self.view.peers().of_cluster(cluster).map(|(node, _)| node);
+        out.send_to_all(peers, &Message::Status(status.clone()));
+        if status_diff::has_other_voters(self.view.own(), &status) {
+            self.balancer.request_round();
+        }
+        replicas::log_new_faults(&self.view, &mut self.recorder, &status, out);
+        self.recorder.record_own_status(&self.view, &status);
+        let leads_with_damage = (status.replicas.iter()).any(|it| it.leads && it.damage.is_some());
+        self.view.set_own_status(status);
+        recovery::share_settings(&self.view, out);
+        self.replicas.reconcile(&self.view, out);
+        self.refresh_leaders(out);
+        // Repair at once instead of at the next second, because reads of the damaged values wait until another replica leads.
+        if leads_with_damage {
+            damage::repair(&self.view, out);
         }
     }
 
-    fn introduction(&self) -> Introduction {
-        Introduction {
-            local: self.config.local.clone(),
-            is_founder: self.founding.is_founder(),
-            hosts: self.config.hosts.clone(),
-            agreed: self.founding.agreed(),
-            shape: Some(self.shape()),
+    fn on_status(&mut self, from: NodeId, status: NodeStatus, out: &mut Output) {
+        let Some(peer) = self.view.peers().get(from) else {
+            return;
+        };
+        let before = peer.status();
+        if status_diff::has_other_voters(before, &status) || self.resizer.awaits_statuses() {
+            self.balancer.request_round();
+        }
+        let is_routine = before.is_some_and(|it| status_diff::has_only_advanced(it, &status));
+        let changed = before.map(|it| status_diff::shards_with_other_leaders(it, &status));
+
+        let (epoch, own_epoch) = (status.epoch, self.view.epoch());
+        let (now, pause) = (self.view.now(), self.view.pause());
+        let peers = self.view.peers_mut();
+        let has_missed_map = peers.set_status(from, status, own_epoch, now, pause);
+        self.spread
+            .send_if_behind(&self.view, from, epoch, has_missed_map, out);
+        self.replicas.confirm_map(&self.view, epoch, out);
+
+        // Refresh only the shards whose leaders may have changed: visiting every replica of the cluster is too expensive for each status
+        // of each node.
+        match changed {
+            None => self.refresh_leaders(out),
+            Some(_) if is_routine => self.state.evaluate_at_next_tick(),
+            Some(shards) => {
+                for shard in shards {
+                    self.view.refresh_leaders(Some(shard), out);
+                }
+                self.state.request_evaluation();
+            }
         }
     }
 
-    fn introduce(&self, node: NodeId, actions: &mut Vec<Action>) {
-        if self.cluster.is_none() {
-            self.send(node, &Message::Hosts(self.introduction()), actions);
+    /// Recomputes the leaders of all shards, and the state that depends on them.
+    fn refresh_leaders(&mut self, out: &mut Output) {
+        if self.view.map().is_some() {
+            self.view.refresh_leaders(None, out);
+            self.state.request_evaluation();
+            self.evaluate_statuses(out);
         }
     }
 
-    fn introduce_to_all(&self, actions: &mut Vec<Action>) {
-        for (node, _) in self.peers.without_cluster() {
-            self.introduce(node, actions);
+    /// Derives the memberships and the results of consistency checks from the statuses, if that is due.
+    fn evaluate_statuses(&mut self, out: &mut Output) {
+        if self.state.take_evaluation(&self.view) {
+            self.view.record_memberships();
+            self.checks
+                .compare_digests(&self.view, &mut self.recorder, out);
         }
+    }
+
+    fn on_change_done(
+        &mut self,
+        ticket: Ticket,
+        outcome: Result<Result<Outcome, Rejected>, Refusal>,
+        out: &mut Output,
+    ) {
+        match self.orders.change_done(ticket, outcome) {
+            Some((
+                Purpose::Join {
+                    node,
+                    incarnation,
+                    answer_to,
+                },
+                rejected,
+            )) => {
+                join::on_rejected(&self.view, (node, incarnation), answer_to, &rejected, out);
+            }
+            Some((Purpose::Plan, rejected)) => {
+                out.info(format!("cluster map change rejected: {rejected}"));
+            }
+            None => {}
+        }
+    }
+
+    fn on_admin(&mut self, ticket: Ticket, command: AdminCommand, out: &mut Output) {
+        let answer = if command == AdminCommand::Status {
+            Ok(self.report().to_json())
+        } else if let AdminCommand::Events(count) = command {
+            Ok(json!(self.recorder.report(count)).to_string())
+        } else if self.copy_check.is_waiting() {
+            Err("TRYAGAIN this node is still starting".into())
+        } else if upgrade::is_pending(&self.view) && command.needs_served_format() {
+            Err(format!("CLUSTERDOWN {}", self.upgrade.reason(&self.view)))
+        } else if self.view.cluster().is_none() {
+            let reason = self.state.forming().unwrap_or("it has just started");
+            Err(format!("CLUSTERDOWN this node has no cluster: {reason}"))
+        } else if let AdminCommand::Verify(after) = command {
+            self.checks.verify(&self.view, &self.orders, after, out)
+        } else if let AdminCommand::Recover(lost) = command {
+            self.recover(lost, &[], out)
+        } else if let AdminCommand::RecoverWithout(lost, shards) = command {
+            self.recover(lost, &shards, out)
+        } else {
+            return self.run_pending(Some((ticket, command)), out);
+        };
+        out.push(Action::AdminReply { ticket, answer });
+    }
+
+    /// Retries the admin requests that wait for the leader of shard 0, and then submits a new one.
+    fn run_pending(&mut self, new: Option<(Ticket, AdminCommand)>, out: &mut Output) {
+        let execute = &mut |command, out: &mut Output| {
+            admin::execute(
+                &self.view,
+                &mut self.orders,
+                &mut self.balancer,
+                &mut self.resizer,
+                &self.health,
+                command,
+                out,
+            )
+        };
+        self.pending.retry(&self.view, execute, out);
+        if let Some((ticket, command)) = new {
+            self.pending
+                .submit(&self.view, ticket, command, execute, out);
+        }
+    }
+
+    /// Answers [`AdminCommand::Recover`] and [`AdminCommand::RecoverWithout`].
+    fn recover(
+        &mut self,
+        lost: Option<BTreeSet<NodeId>>,
+        abandoned: &[u32],
+        out: &mut Output,
+    ) -> Result<String, String> {
+        // Nodes that the handshake refuses for their old release count as down. But they may be serving, and could not be told to stop.
+        if let Some(refusal) = self.upgrade.refusal(&self.view) {
+            return Err(format!("ERR {refusal}"));
+        }
+        let observed = self.balancer.observe(&self.view, &self.health);
+        let mut plan = recovery::prepare(&self.view, &observed, abandoned)?;
+        if let Some(lost) = lost {
+            self.lost.check_declaration(&self.view, &lost, &plan)?;
+            recovery::announce(&self.view, &lost, out);
+            self.pursue_recovery(&lost, out);
+            plan.done = recovery::has_recovered(&self.view, &lost);
+        }
+        Ok(json!(plan).to_string())
+    }
+
+    /// Fences the lost nodes, and takes this node's next step of the recovery.
+    fn pursue_recovery(&mut self, lost: &BTreeSet<NodeId>, out: &mut Output) {
+        let Some(map) = self
+            .view
+            .map()
+            .filter(|_| !lost.contains(&self.view.node()))
+        else {
+            return;
+        };
+        let members = Vec::from_iter(lost.iter().copied().filter(|it| map.nodes.contains_key(it)));
+        for node in &members {
+            self.fence(*node, out);
+        }
+        recovery::step(
+            &self.view,
+            &self.replicas,
+            &mut self.orders,
+            lost,
+            members,
+            out,
+        );
+    }
+
+    /// Ignores the node from now on, and makes it stop.
+    fn fence(&mut self, node: NodeId, out: &mut Output) {
+        self.lost.insert(node);
+        if let Some(peer) = self.view.peers().get(node) {
+            recovery::reject_fenced(&self.view, &peer.info, out);
+            let now = self.view.now();
+            self.view.peers_mut().lost(node, now);
+            self.refresh_leaders(out);
+        }
+    }
+}
+
+/// Queries and updates for the driver, each served by one part.
+impl Control {
+    /// The newest cluster map that this node knows.
+    pub fn map(&self) -> Option<&ClusterMap> {
+        self.view.map()
+    }
+
+    /// The latest statuses of this node and of its connected peers.
+    pub fn statuses(&self) -> impl Iterator<Item = (NodeId, &NodeStatus)> {
+        self.view.statuses()
+    }
+
+    /// The slow nodes, this one included.
+    pub fn slow_nodes(&self) -> &SlowNodes {
+        self.health.slow_nodes()
+    }
+
+    /// Whether this node is ready (it holds the replicas that the cluster needs of it), and its voters have applied what they missed while
+    /// it was down or cut off, and have built the search indexes that their leaders have.
+    pub fn is_caught_up(&self) -> bool {
+        self.readiness.is_caught_up()
+    }
+
+    /// Whether some shards have a quorum, and this node is ready and caught up if only those shards are considered.
+    pub fn can_serve(&self) -> bool {
+        self.readiness.can_serve()
+    }
+
+    /// The task of a resize that this node is to run.
+    pub fn resize_task(&self) -> Option<cluster_map::Task> {
+        (self.resizer.task(&self.view)).filter(|_| !upgrade::is_pending(&self.view))
+    }
+
+    /// Whether the driver is to measure the size of each slot and key prefix, and answer with [`ControlInput::Measured`]. The sizes are
+    /// needed to plan moving the keys of a job-queue library to one shard.
+    pub fn wants_sizes(&self) -> bool {
+        self.resizer.wants_sizes() && !upgrade::is_pending(&self.view)
+    }
+
+    /// Computes the range of plausible wall clocks, from the uncorrected clocks of this node and its peers and the age of each reading.
+    /// The driver calls it at each tick and each change of the peers, and applies the result to every reading of its clock.
+    pub fn compare_clocks(
+        &mut self,
+        now: Moment,
+        peers: Vec<(NodeId, (Timestamp, Duration))>,
+    ) -> ClockLimits {
+        self.clocks.compare(&self.view, now, peers)
+    }
+
+    /// Whether this node has a replica of the shard, or has ordered one.
+    pub(crate) fn has_replica(&self, shard: ShardId) -> bool {
+        self.replicas.contains(shard)
+    }
+
+    /// The smallest memory limit for data among the live nodes.
+    pub(crate) fn least_data_limit(&self) -> u64 {
+        placement::least_data_limit(&self.view)
+    }
+
+    /// Takes the settings in force on this node, which can be newer than those of its map.
+    pub(crate) fn set_newest_settings(&mut self, settings: Arc<keyspace::Settings>) {
+        self.view.set_newest_settings(settings);
+    }
+
+    /// Begins to check that the replicas recovered at startup are not from an old copy of the data directory. Returns whether they may run
+    /// now. Otherwise `Action::StartShards` follows, unless the node stops.
+    pub(crate) fn check_copy<'s>(
+        &mut self,
+        replicas: impl Iterator<Item = &'s shard::Shard> + Clone,
+        map: &ClusterMap,
+    ) -> bool {
+        self.copy_check.start(replicas, map)
+    }
+
+    /// Restores the stored consistency checks in which no majority agreed, so that periodic checks of those shards stay paused.
+    pub(crate) fn restore_checks(&mut self, holds: &Holds) {
+        self.checks.restore(holds);
+    }
+
+    /// Returns `holds`, the findings about replicas that must survive a restart, updated from this node's status and consistency checks.
+    pub(crate) fn updated_holds(&self, holds: &Holds) -> Holds {
+        holds.updated(self.view.own(), self.checks.undecided())
+    }
+
+    /// Merges a stored history of cluster events, as returned by `encode_events`.
+    pub(crate) fn restore_events(&mut self, bytes: &[u8]) -> Decoded<()> {
+        self.recorder.restore(bytes)
+    }
+
+    /// The digest and the encoding of the history of cluster events, for storing. `None` if the history on disk, whose digest is `stored`,
+    /// is current, or if this node has no cluster.
+    pub(crate) fn encode_events(
+        &self,
+        stored: &history::Digest,
+    ) -> Option<(history::Digest, Vec<u8>)> {
+        self.recorder.encode(&self.view, stored)
     }
 }

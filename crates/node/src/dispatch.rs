@@ -4,13 +4,37 @@ use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
 use keyspace::ShardState;
-use shard::{Shard, SnapshotMeta};
+use shard::{Shard, SnapshotMeta, WantedEntries};
 use tracing::debug;
 use wal::{Disk, SnapshotError, Wal, WalError};
 
-use crate::transfer::{Input, Making, Wanted};
-use crate::wire::{Item, Kind, Outbox, Parcel, WireError};
-use crate::{ControlInput, FromPeer, Order, Outputs, PeerInfo, ReplayCost};
+use crate::control::{ControlInput, PeerInfo};
+use crate::snapshot::{InitialSnapshot, Making, Unloaded, Wanted};
+use crate::snapshot_policy::ReplayCost;
+use crate::turn::{Order, Outputs};
+use crate::wire::{Envelope, FromPeer, Item, Kind, Outbox, WireError};
+
+/// Input for [`Transfers`](crate::transfer::Transfers), in the order in which it happened.
+pub enum Input {
+    /// A peer sent a [`Fetch`](crate::transfer::Fetch). May be dropped.
+    Fetch(NodeId, Vec<u8>),
+    /// A peer sent a [`Chunk`](crate::transfer::Chunk). May be dropped.
+    Chunk(NodeId, Vec<u8>),
+    /// The snapshot that the shard's replica needs now.
+    Want(ShardId, Option<Wanted>),
+    /// The shard's replica has dropped its state. The driver holds this back until that memory is free.
+    Unloaded(ShardId, Unloaded),
+    /// A follower needs entries that are only in the log.
+    Read(ShardId, WantedEntries),
+    /// A connection to a peer was established.
+    Greeted(NodeId),
+    /// The connection to a peer is lost.
+    Lost(NodeId),
+    /// The log records that the replica was removed.
+    Destroyed(ShardId, ReplicaId),
+    /// An initial voter of a new shard needs its first snapshot written. This input is repeated until the snapshot exists.
+    Found(ShardId, Box<InitialSnapshot>),
+}
 
 /// The queues between the parts of a node, and its connections. No method blocks. Input for shards, transfers and
 /// snapshots is dropped until the shards have started; forwarded commands are [refused](FromPeer::refusal_before_start).
@@ -25,11 +49,11 @@ pub trait Driver {
     fn control(&mut self, input: ControlInput);
     /// Queues input for [`Transfers`](crate::transfer::Transfers).
     fn transfer(&mut self, input: Input);
-    /// Has the [`Snapshotter`](crate::Snapshotter) plan a new snapshot of the shard.
+    /// Makes the [`Snapshotter`](crate::Snapshotter) plan a new snapshot of the shard.
     fn want_snapshot(&mut self, shard: ShardId);
     /// Queues a payload for a peer; false if it certainly will not arrive.
-    fn send(&mut self, parcel: Parcel) -> bool;
-    /// See [`Outputs::purged`].
+    fn send(&mut self, envelope: Envelope) -> bool;
+    /// Lets the log drop the replica's entries up to `index` at once, without waiting for a purge record.
     fn purge_log(&mut self, shard: ShardId, replica: ReplicaId, index: u64);
 }
 
@@ -50,11 +74,11 @@ pub trait Storage: Driver {
         shard: ShardId,
         work: impl FnOnce(&mut ShardState, Duration) -> R,
     ) -> R;
-    /// What a snapshot of the shard would save and cost.
+    /// The log replay that a snapshot of the shard would save, and the snapshot's own cost.
     fn replay_cost(&self, shard: ShardId) -> ReplayCost;
     /// The entries applied so far no longer count as replay cost.
     fn reset_replay_cost(&mut self, shard: ShardId);
-    /// [`Making::finish`].
+    /// Makes a completely written snapshot durable and visible. Returns its header and its size in bytes.
     fn finish_snapshot(
         &mut self,
         making: Making<Self::Disk>,
@@ -70,7 +94,7 @@ pub trait Storage: Driver {
     ) -> Option<Result<(), WalError>>;
     /// Runs `work`, which must be short, with the log.
     fn with_wal<R>(&mut self, work: impl FnOnce(&mut Wal<Self::Disk>) -> R) -> R;
-    /// Makes all that was written to the log durable.
+    /// Makes all records written so far durable.
     fn sync_log(&mut self) -> Result<(), WalError>;
     /// Whether the disk is known to be full.
     fn is_disk_full(&self) -> bool;
@@ -78,27 +102,7 @@ pub trait Storage: Driver {
     fn fail(&mut self, failure: &WalError);
 }
 
-/// The states of a node, for the background tasks of [tiering](crate::tiering). No method waits for a job.
-pub trait Keyspaces {
-    /// See [`Driver::shards`].
-    fn keyspaces(&self) -> Vec<ShardId>;
-    /// Runs short `work`, unless a job is changing the state.
-    fn peek_keyspace<R>(
-        &mut self,
-        shard: ShardId,
-        work: impl FnOnce(&ShardState) -> R,
-    ) -> Option<R>;
-    /// Runs short `work`, unless a job has the state. The next job then waits briefly for another call.
-    fn try_keyspace<R>(
-        &mut self,
-        shard: ShardId,
-        work: impl FnOnce(&mut ShardState) -> R,
-    ) -> Option<R>;
-    /// See [`Driver::want_snapshot`].
-    fn ask_for_snapshot(&mut self, shard: ShardId);
-}
-
-/// There is a connection to a peer.
+/// Reports a new connection to transfers, control and all shards.
 pub fn greeted(driver: &mut impl Driver, peer: PeerInfo) {
     let node = peer.node;
     driver.transfer(Input::Greeted(node));
@@ -108,7 +112,7 @@ pub fn greeted(driver: &mut impl Driver, peer: PeerInfo) {
     }
 }
 
-/// The connection to a peer is lost.
+/// Reports a lost connection to transfers, control and all shards.
 pub fn lost(driver: &mut impl Driver, node: NodeId) {
     driver.transfer(Input::Lost(node));
     driver.control(ControlInput::Lost(node));
@@ -117,7 +121,8 @@ pub fn lost(driver: &mut impl Driver, node: NodeId) {
     }
 }
 
-/// Routes an item of a peer's payload. Calls, captures and notifications are for front ends, and are ignored here.
+/// Routes an item of a peer's payload. Items that are not for control, transfers or a shard, such as calls between nodes and messages
+/// about the snapshots of a backup, are ignored here.
 pub fn item(driver: &mut impl Driver, from: NodeId, item: Item<'_>) -> Result<(), WireError> {
     match item {
         Item::Control(bytes) => {
@@ -139,12 +144,12 @@ pub fn item(driver: &mut impl Driver, from: NodeId, item: Item<'_>) -> Result<()
 pub fn send(driver: &mut impl Driver, to: NodeId, kind: Kind, body: &[u8]) {
     let mut outbox = Outbox::default();
     outbox.put(to, kind, |out| out.extend_from_slice(body));
-    for parcel in outbox.drain() {
-        driver.send(parcel);
+    for envelope in outbox.drain() {
+        driver.send(envelope);
     }
 }
 
-/// The last dispatched value of the outputs that each turn of a shard sets anew.
+/// The last dispatched values of the outputs that each turn overwrites.
 #[derive(Clone, Copy, Default)]
 pub struct Dispatched {
     wants_snapshot: bool,
@@ -153,13 +158,13 @@ pub struct Dispatched {
 
 /// Routes the outputs of a turn, except those for clients and work for other threads.
 pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last: &mut Dispatched) {
-    for parcel in out.outbox.drain() {
-        let (to, forwards) = (parcel.to, parcel.forwards.clone());
-        if !driver.send(parcel) && !forwards.is_empty() {
+    for envelope in out.outbox.drain() {
+        let (to, forwards) = (envelope.to, envelope.forwards.clone());
+        if !driver.send(envelope) && !forwards.is_empty() {
             driver.deliver(shard, FromPeer::Unsent { to, forwards });
         }
     }
-    // First, so that the balancer sees each change either in flight or in the map.
+    // The map goes first, so that the balancer sees each change either in flight or in the map.
     if let Some(map) = out.map.take() {
         driver.control(ControlInput::Map(map));
     }
@@ -188,10 +193,10 @@ pub fn outputs(driver: &mut impl Driver, shard: ShardId, out: &mut Outputs, last
     for replica in out.destroyed.drain(..) {
         driver.transfer(Input::Destroyed(shard, replica));
     }
-    for refused in out.not_done.drain(..) {
+    for refused in out.refused_changes.drain(..) {
         debug!(shard = shard.0, %refused, "membership change rejected");
     }
-    for (node, error) in out.complaints.drain(..) {
+    for (node, error) in out.invalid_messages.drain(..) {
         debug!(shard = shard.0, %node, %error, "dropped a Raft message");
     }
 }

@@ -1,11 +1,12 @@
 //! Removes deleted data from all files of a node (ADR 61).
 //!
-//! 1. Each replica applies its log up to a target, and drops the expired keys and the transaction replies that it has by then.
+//! 1. Each replica applies its log up to a target index. It then waits until its expired keys are swept, and the replies that it keeps
+//!    for cross-shard transactions are dropped.
 //! 2. All segments of the log and of cold values are *condemned*: nothing more is appended to them, and none is reused.
-//! 3. The [`Compactor`](crate::tiering::Compactor) moves the live values out of them.
+//! 3. The [`Compactor`](crate::tiering::Compactor) moves the live values out of the condemned segments.
 //! 4. New snapshots replace the old ones, and release the condemned segments.
 //!
-//! It is done when none of those files is left. It never removes a file that a follower, an export or the backup needs, but waits.
+//! The erasure is done when none of those files is left. It waits for a file that a follower, an export or the backup still needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -17,11 +18,11 @@ use shard::Shard;
 use thiserror::Error;
 use wal::{Disk, Pin, SET_ASIDE, Snapshots, WalError};
 
-use crate::SnapshotFailure;
 use crate::dispatch::Storage;
+use crate::snapshotter::SnapshotFailure;
 use crate::tiering::Tiering;
 
-/// What an erasure waits for.
+/// The reason why an erasure is waiting.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum Obstacle {
     /// A replica has not applied its target, or is receiving a snapshot.
@@ -42,7 +43,7 @@ pub enum Obstacle {
     /// A condemned log segment is needed.
     #[error("the continuous backup or a lagging follower still needs the log of shard {}", .0.0)]
     Log(ShardId),
-    /// The log cannot leave its segment.
+    /// The log cannot switch to a new segment.
     #[error("its disk has no space for a new log segment")]
     Space,
 }
@@ -50,13 +51,13 @@ pub enum Obstacle {
 /// Why deleted data may be left on a node.
 #[derive(Debug, Error)]
 pub enum EraseError {
-    /// It has made no progress within its timeout.
+    /// The erasure has made no progress within its timeout.
     #[error(transparent)]
     Stalled(Obstacle),
-    /// Only an operator removes those files.
+    /// The data directory holds snapshots that were set aside, which only an operator may remove.
     #[error("`{SET_ASIDE}` in its data directory holds old snapshots; delete them")]
     SetAside,
-    /// The node never changes Redis's files.
+    /// The node has loaded this file of Redis, and never changes such files.
     #[error("it has loaded {}, which may hold deleted data; delete Redis's files", .0.display())]
     RedisFile(PathBuf),
     /// A file cannot be written or removed, or the node is stopping.
@@ -69,27 +70,29 @@ pub enum EraseError {
 pub enum EraseStep {
     /// The next step is due after a short pause.
     Wait,
-    /// It is due after a save of this shard.
+    /// The next step is due after a snapshot of this shard has been saved.
     Save(ShardId),
-    /// No deleted data is left. The numbers identify the replicas and the snapshots that they last received.
+    /// No deleted data is left. The numbers identify the local replicas and the snapshots that they last received or started from.
+    /// `Eraser::new` accepts them as `earlier`, to skip a repeated erasure.
     Done(Vec<u64>),
 }
 
 #[derive(Default)]
 struct Replica {
-    /// The transactions whose replies it had when it reached its target.
+    /// The transactions whose replies the replica still held when it reached its target.
     kept: Option<BTreeSet<TransactionId>>,
-    /// From this index on, its state holds no deleted data.
+    /// The log index from which the replica's state holds no deleted data.
     clean_index: Option<u64>,
 }
 
-/// An obstacle, with a number that changes while it is being overcome.
+/// An obstacle, with a number that changes as long as there is progress.
 type Waiting = (Obstacle, u64);
 
-/// See the module.
+/// One erasure on this node, which the driver advances with [`Eraser::step`].
 pub struct Eraser {
     targets: Vec<u64>,
-    /// The result of an earlier erasure with these targets, and after the first step that of this one.
+    /// The result of `origins`, which changes when a replica is replaced or receives a snapshot. Until the first step, it is the value
+    /// with which an earlier erasure with the same targets ended.
     origins: Vec<u64>,
     timeout: Duration,
     began: Option<Timestamp>,
@@ -99,8 +102,9 @@ pub struct Eraser {
 }
 
 impl Eraser {
-    /// Erases what was deleted up to these log indexes, one per shard. It does nothing if `earlier` is still the
-    /// [result](EraseStep::Done). It fails after `timeout` without progress.
+    /// Prepares to erase the data that was deleted up to `targets`, one log index per shard. `earlier` is the [result](EraseStep::Done)
+    /// of an earlier erasure with these targets, if any: if no replica has been replaced or received a snapshot since, nothing is left
+    /// to do. The erasure fails after `timeout` without progress.
     pub fn new(targets: Vec<u64>, earlier: Vec<u64>, timeout: Duration) -> Eraser {
         Eraser {
             targets,
@@ -113,10 +117,10 @@ impl Eraser {
         }
     }
 
-    /// Does what can be done now. It blocks.
+    /// Advances the erasure as far as is possible now. Blocks on the disk.
     ///
     /// # Errors
-    /// [`EraseError`], which ends the erasure.
+    /// Any [`EraseError`] ends the erasure.
     pub fn step<D: Disk>(
         &mut self,
         now: Moment,
@@ -131,7 +135,7 @@ impl Eraser {
             return Ok(EraseStep::Done(present));
         }
         if self.origins != present {
-            // A new state may come from a node that has not erased yet.
+            // Start over: a newly received state may come from a node that has not erased yet.
             (self.origins, self.replicas, self.has_condemned) = (present, BTreeMap::new(), false);
         }
         let began = *self.began.get_or_insert(now.wall);
@@ -177,7 +181,7 @@ impl Eraser {
         match pin {
             _ if !has_left => self.wait((Obstacle::Space, 0), now),
             Some(pin) => self.wait((Obstacle::Log(pin.shard), pin.index), now),
-            // Its purge is not durable yet.
+            // The purge of the condemned log segment is not durable yet.
             None if holds_condemned => self.wait((Obstacle::Space, 0), now),
             None if snapshots.has_set_aside().map_err(disk_failure)? => Err(EraseError::SetAside),
             None => match snapshots.redis_file() {
@@ -188,7 +192,8 @@ impl Eraser {
         }
     }
 
-    /// `None` unless the shard's snapshot `is_old`, or a new one would release the log.
+    /// Returns the next step towards a new snapshot of the shard, or `None` if none is needed. One is needed if the current snapshot
+    /// `is_old`, or if the shard's entries keep a condemned log segment alive (`pin`).
     fn replace_snapshot(
         &mut self,
         shard: ShardId,
@@ -211,7 +216,7 @@ impl Eraser {
         }
         self.wait((Obstacle::Snapshot(shard), saved), now)?;
         if saved == applied {
-            // A save would keep the file, which names the condemned segments.
+            // Force a new file: a plain save would keep the existing one, which names the condemned segments.
             driver.want_snapshot(shard);
         }
         Ok(Some(EraseStep::Save(shard)))
@@ -228,7 +233,8 @@ impl Eraser {
 }
 
 impl Replica {
-    /// `None` once neither its state nor the entries that it will append hold deleted data.
+    /// Returns what the erasure must wait for at this replica, or `None` once neither its state nor its unwritten entries hold deleted
+    /// data.
     fn settle(
         &mut self,
         shard: &Shard,
@@ -245,7 +251,7 @@ impl Replica {
             let replies = &state.kept_replies;
             let kept = (self.kept).get_or_insert_with(|| replies.keys().copied().collect());
             kept.retain(|id| replies.contains_key(id));
-            // An import or a lock may keep the sweep from them.
+            // An import or a lock may keep the expiry sweep from removing these keys.
             if let Some(next) = state.next_expiry().filter(|next| *next <= began) {
                 return Some((Obstacle::Leftovers(id), next.millis()));
             }
@@ -254,14 +260,15 @@ impl Replica {
                 return Some((Obstacle::Leftovers(id), left as u64));
             }
         }
-        // A leader may apply an entry before it has written it.
+        // A leader may apply an entry before writing it to its own log. Wait for that write, or deleted data could land in a new
+        // segment.
         let persisted = shard.persisted_index();
         (persisted < *self.clean_index.get_or_insert(applied))
             .then_some((Obstacle::Lag(id), persisted))
     }
 }
 
-/// For each shard, its replica here and the index of the snapshot that it last received or started from.
+/// For each shard, the id of its local replica and the index of the snapshot that the replica last received or started from.
 fn origins(driver: &mut impl Storage) -> Vec<u64> {
     let origin = |here: &Shard| [here.replica().0, here.skipped().1];
     let shards = driver.shards();
@@ -273,7 +280,7 @@ fn origins(driver: &mut impl Storage) -> Vec<u64> {
 fn check_log(outcome: Result<(), WalError>, driver: &mut impl Storage) -> Result<bool, EraseError> {
     match outcome {
         Ok(()) => Ok(true),
-        Err(WalError::NoRoom { .. }) => Ok(false),
+        Err(WalError::NoSpace { .. }) => Ok(false),
         Err(failure) => {
             driver.fail(&failure);
             Err(SnapshotFailure::Stopping.into())

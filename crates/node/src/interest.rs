@@ -4,14 +4,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::wire::Topics;
 
-/// See the module.
+/// The event subscriptions of all clients of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Interest {
-    /// The topics.
+    /// The topics that at least one client subscribes to.
     pub topics: Topics,
     /// Grows with each change of the topics.
     pub version: u64,
-    /// Clients may have cached values, so a subscription to changes that begins only now must flush them.
+    /// Whether clients with `CLIENT TRACKING` may have cached values. If the node's subscription to a shard's key changes begins only now,
+    /// they may have missed invalidations, and must be told to flush their caches.
     pub has_caches: bool,
 }
 
@@ -38,7 +39,7 @@ impl SharedInterest {
         });
     }
 
-    /// A tracking client is about to read.
+    /// Notes that a tracking client is about to read, and so may cache values.
     pub fn note_caches(&self) {
         self.update(|old| Interest {
             has_caches: true,

@@ -1,8 +1,8 @@
 //! Reads that a front end serves directly from a replica's keyspace, without a turn.
 //!
 //! Such a read is linearizable if the leader's lease holds both before and after it. The second check is needed because
-//! the process may be paused in between, while another leader is elected. Without a lease, the reader has the voters confirm the
-//! replica's [`TermReport`] first.
+//! the process may be paused in between, while another leader is elected. Without a lease, the reader takes the replica's
+//! [`TermReport`], and first has a majority of the voters confirm that its term is still current.
 
 use std::ops::Deref;
 use std::sync::Mutex;
@@ -13,10 +13,10 @@ use base::{Clock, Timestamp, lock};
 use keyspace::ShardState;
 use shard::{Shard, TermReport};
 
-/// What a replica has published for readers after its last turn. Shared between threads.
+/// The lease and term report that a replica has published for readers after its last turn. Shared between threads.
 #[derive(Debug, Default)]
 pub struct Lease {
-    /// In nanoseconds of the monotonic clock.
+    /// The end of the lease, in nanoseconds of the monotonic clock.
     until: AtomicU64,
     report: Mutex<TermReport>,
 }
@@ -28,7 +28,7 @@ impl Lease {
     #[inline]
     pub fn publish(&self, shard: Option<&Shard>, until: Duration) {
         match shard {
-            // No reader needs the report of a sole voter.
+            // A sole voter has an unlimited lease, so readers never need its report, and nothing has to be updated.
             Some(_) if until == Duration::MAX && self.is_unlimited() => return,
             Some(shard) => shard.report_term(&mut lock(&self.report)),
             None => self.set_report(TermReport::default()),
@@ -94,12 +94,13 @@ pub struct ReadView<'l, K, C> {
 }
 
 impl<K, C: Clock> ReadView<'_, K, C> {
-    /// The time at which reads judge expiry: the clock's, or the last entry's stamp if that is later.
+    /// The time against which reads check expiry: the clock's, or the last entry's timestamp if that is later.
     pub fn now(&self) -> Timestamp {
         self.now
     }
 
-    /// The replica's latest report. If it [leads](TermReport::leads), this view has all that the report covers.
+    /// The replica's latest report of its term and voters. The report says that the replica [leads](TermReport::leads) only if it has also
+    /// applied every entry that any client has seen up to that term.
     pub fn report(&self) -> TermReport {
         lock(&self.lease.report).clone()
     }

@@ -9,6 +9,7 @@
 //! itself, so that the operating system has them before the reply is sent, and the writer only syncs. A very large append
 //! would stall its caller, so it queues in every mode, and so do those behind it.
 
+mod marker;
 mod timing;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -22,28 +23,36 @@ use base::{ReplicaId, ShardId, lock};
 use shard::Priority;
 use wal::{Body, Disk, Records, RoomOnDisk, SyncJob, Wal, WalError};
 
-use crate::LogNumber;
-use crate::startup::UnsyncedMarker;
+pub use marker::UnsyncedMarker;
+pub(crate) use marker::remove_and_sync;
 pub use timing::DiskDelay;
 use timing::Timing;
+
+/// The sequence number of an append to the node's log. All appends up to a number are durable once
+/// [`Environment::durable`](crate::Environment::durable) has reached it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogNumber(pub u64);
 
 /// Record buffers keep at most this capacity.
 const KEPT_BYTES: usize = 8 << 20;
 /// While the disk is full, queued records are retried this often.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
-/// After this long without a write, the log records on disk that it is synced.
+/// After this long without a write, the log writes a mark that all earlier records are synced.
 const IDLE: Duration = Duration::from_millis(20);
 const SECOND: Duration = Duration::from_secs(1);
-/// Relocating entries may read the whole log while purges wait, so attempts are this many times their duration apart.
+/// On a full disk, the entries that keep the oldest segment from being removed are relocated. This is the pause after an attempt at that,
+/// as a multiple of the attempt's duration. An attempt may read the whole log, and purges wait meanwhile.
 const CARRY_SPACING: u32 = 10;
 /// Each unsynced segment is an open file, so with this many the log is synced whatever the setting.
 const UNSYNCED_SEGMENTS: usize = 32;
-/// A log that grows more slowly gains little from reusing many files.
+/// A log that grows more slowly than this gains little from reusing old segment files, so `NodeLog::trim` deletes most of them.
 const FAST_BYTES_PER_SECOND: u64 = 1 << 20;
 
-/// The [allowance](DiskDelay::allowance) for each MiB by which one append exceeds a part. The followers get it only later.
+/// The extra time that a healthy disk [may take](DiskDelay::allowance) for each MiB by which one append exceeds
+/// [`LogLimits::part_bytes`]. Comparing with the followers' disks would not excuse that delay, because they receive such an append only
+/// later.
 const ALLOWANCE_PER_MIB: Duration = Duration::from_millis(40);
-/// The same for a sync that no client write waits for, and that has the writes of a second or more.
+/// The allowance for a background sync, which no client waits for and which covers the writes of a second or more.
 const BACKGROUND_ALLOWANCE: Duration = Duration::from_secs(4);
 
 /// When client writes are synced.
@@ -74,12 +83,12 @@ pub struct LogLimits {
     pub reserved_bytes: u64,
     /// Kept free beyond that for entries of [`Priority::Recovery`].
     pub recovery_bytes: u64,
-    /// Kept free beyond both for entries of [`Priority::Freeing`].
+    /// Kept free beyond both other reserves for entries of [`Priority::Freeing`].
     pub freeing_bytes: u64,
-    /// The queue is written in parts of this size, since a full disk may have space for one part only. A larger append is
-    /// admitted only if it fits: it would block all that follow.
+    /// The queue is written in parts of this size, since a full disk may have space for one part only. A larger append is admitted only
+    /// if the disk has space for it, because it would otherwise block all later appends.
     pub part_bytes: usize,
-    /// With more queued, requests wait at their shard. It keeps an append well below [`wal::MAX_APPEND_BYTES`].
+    /// With more bytes queued, requests wait at their shard. This keeps an append well below [`wal::MAX_APPEND_BYTES`].
     pub congested_bytes: u64,
 }
 
@@ -96,7 +105,7 @@ impl Default for LogLimits {
 }
 
 impl LogLimits {
-    /// The space of a full log that entries of that priority must leave.
+    /// The bytes that must remain free in a full log after an entry of that priority.
     fn kept_from(&self, priority: Priority) -> u64 {
         self.reserved_bytes
             + match priority {
@@ -107,22 +116,22 @@ impl LogLimits {
     }
 }
 
-/// Which shards are to take a turn after a sync.
+/// The shards that must run a turn after a sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Woken {
-    /// Those whose records became durable.
+    /// The shards whose records became durable.
     Waiting,
-    /// All, because backpressure held them.
+    /// All shards, because any of them may have been waiting for the queue to shrink.
     All,
 }
 
-/// What the writer does next.
+/// The writer's next action.
 pub enum LogStep<D: Disk> {
-    /// Calls [`NodeLog::finish`].
+    /// The writer must call [`NodeLog::finish`].
     Sync(LogSync<D>),
-    /// Sleeps until [`NodeLog::has_work`] or this time.
+    /// The writer sleeps until [`NodeLog::has_work`] is true, or until this time.
     Idle(Option<Duration>),
-    /// Retries at this time: the disk is full.
+    /// The disk is full. The writer tries again at this time.
     Blocked(Duration),
 }
 
@@ -143,7 +152,7 @@ impl<D: Disk> LogSync<D> {
 #[derive(Default)]
 struct Queue {
     records: Records,
-    /// Where each unwritten append ends.
+    /// The end offset of each unwritten append.
     ends: VecDeque<usize>,
 }
 
@@ -158,7 +167,8 @@ pub struct LogCursor {
     idle_since: Option<Duration>,
 }
 
-/// See the module. After any error but [`WalError::NoRoom`], nothing may be acknowledged and the process must end.
+/// The log that all shards of a node share. After any error but [`WalError::NoSpace`], no write may be acknowledged and the process must
+/// end.
 pub struct NodeLog<D: Disk> {
     fsync: Fsync,
     limits: LogLimits,
@@ -170,11 +180,11 @@ pub struct NodeLog<D: Disk> {
     /// The last [`LogNumber`] issued, and the last one synced.
     issued: AtomicU64,
     durable: AtomicU64,
-    /// [`Wal::room`] after the last write.
+    /// The bytes that the log can still take without a new file, as of the last write: see [`Wal::room`].
     room: AtomicU64,
-    /// The next segment could not be made.
+    /// The next segment could not be created.
     full: AtomicBool,
-    /// The first queued append has found no room, even if there is a spare segment.
+    /// The first queued append does not fit, even if there is a spare segment.
     blocked: AtomicBool,
     needs_upkeep: AtomicBool,
     next_carry: Mutex<Duration>,
@@ -190,7 +200,7 @@ impl<D: Disk> NodeLog<D> {
             fsync,
             limits,
             marker,
-            // Otherwise writes before the first upkeep would use the space that is kept for deletions.
+            // Detect a full disk now. Otherwise writes before the first upkeep could use the space that is reserved for deletions.
             full: AtomicBool::new(!wal.has_spare() && !wal.room_on_disk().fits(0)),
             blocked: AtomicBool::new(false),
             room: AtomicU64::new(wal.room()),
@@ -208,10 +218,11 @@ impl<D: Disk> NodeLog<D> {
         }
     }
 
-    /// See [`Outside::append`](crate::Outside::append).
+    /// Writes or queues the records in order, and empties the buffer. Returns their log number, and whether they are already as durable as
+    /// the `fsync` setting requires.
     ///
     /// # Errors
-    /// With [`WalError::NoRoom`] nothing was taken, and the call may be repeated.
+    /// With [`WalError::NoSpace`] nothing was appended, and the call may be repeated.
     pub fn append(&self, records: &mut Records) -> Result<(LogNumber, bool), WalError> {
         let is_large = records.len() as u64 > self.limits.congested_bytes / 2;
         if self.fsync != Fsync::Always && !is_large && !self.has_queued() {
@@ -227,7 +238,7 @@ impl<D: Disk> NodeLog<D> {
         Ok((self.issue(), false))
     }
 
-    /// See [`Outside::request_sync`](crate::Outside::request_sync).
+    /// Requests a sync of all records so far, whatever the `fsync` setting. Returns the log number that will be durable after that sync.
     pub fn request_sync(&self) -> LogNumber {
         match self.fsync {
             Fsync::Always => LogNumber(self.issued.load(Ordering::Acquire)),
@@ -243,7 +254,7 @@ impl<D: Disk> NodeLog<D> {
         LogNumber(self.issued.fetch_add(1, Ordering::AcqRel) + 1)
     }
 
-    /// All records up to here are synced.
+    /// The number up to which all records are synced.
     pub fn durable(&self) -> LogNumber {
         LogNumber(self.durable.load(Ordering::Acquire))
     }
@@ -253,12 +264,12 @@ impl<D: Disk> NodeLog<D> {
         self.issued.load(Ordering::Acquire) > self.durable().0
     }
 
-    /// How long the writer takes. It never waits for the disk.
+    /// The current latency of the writer. This call never waits for the disk.
     pub fn delay(&self, now: Duration) -> DiskDelay {
         lock(&self.timing).delay(now)
     }
 
-    /// An [`NodeLog::append`] of so many bytes has written them itself, in that time.
+    /// Records the duration of an [`NodeLog::append`] that wrote its `bytes` directly.
     pub fn note_direct_write(&self, bytes: usize, time: Duration) {
         let allowance = ALLOWANCE_PER_MIB * (bytes >> 20) as u32;
         lock(&self.timing).direct = DiskDelay {
@@ -268,7 +279,7 @@ impl<D: Disk> NodeLog<D> {
         };
     }
 
-    /// Has the writer's next step sync even if the log is idle, which refreshes [`NodeLog::delay`].
+    /// Makes the writer's next step sync even if the log is idle, which refreshes [`NodeLog::delay`].
     pub fn request_probe(&self) {
         lock(&self.timing).direct = DiskDelay::default();
         self.wants_probe.store(true, Ordering::Relaxed);
@@ -279,18 +290,18 @@ impl<D: Disk> NodeLog<D> {
         self.full.load(Ordering::Relaxed) || self.blocked.load(Ordering::Relaxed)
     }
 
-    /// Whether so much is queued that requests should wait at their shard.
+    /// Whether the queue is so long that requests should wait at their shard.
     pub fn is_congested(&self) -> bool {
         self.queued_bytes.load(Ordering::Relaxed) > self.limits.congested_bytes
     }
 
-    /// Whether so many bytes of commands are admitted.
-    pub fn has_room(&self, bytes: usize, priority: Priority) -> bool {
+    /// Whether the log has space for `bytes` of commands of that priority.
+    pub fn has_space(&self, bytes: usize, priority: Priority) -> bool {
         let pending = || self.queued_bytes.load(Ordering::Relaxed) + bytes as u64;
         let fits = |reserve| self.room.load(Ordering::Relaxed) >= pending() + reserve;
         match self.is_full() {
             true => fits(self.limits.kept_from(priority)),
-            // A burst could use up small segments, reserves included, before upkeep finds the disk full.
+            // Small segments can fill up, reserves included, before upkeep notices that the disk is full. So check the reserves already.
             false if self.room_on_disk.has_small_segments() => {
                 fits(self.limits.kept_from(priority)) || self.room_on_disk.fits(pending())
             }
@@ -315,7 +326,7 @@ impl<D: Disk> NodeLog<D> {
 
     fn write(&self, records: &Records, range: Range<usize>) -> Result<(), WalError> {
         let outcome = self.with_wal(|wal| wal.append_range(records, range));
-        if let Err(WalError::NoRoom { .. }) = outcome {
+        if let Err(WalError::NoSpace { .. }) = outcome {
             self.full.store(true, Ordering::Relaxed);
         }
         outcome.map(drop)
@@ -345,7 +356,7 @@ impl<D: Disk> NodeLog<D> {
         while self.fsync != Fsync::Always && has_work && self.has_queued() {
             match self.write_part(cursor) {
                 Ok(_) => woken = Woken::All,
-                Err(WalError::NoRoom { .. }) => {
+                Err(WalError::NoSpace { .. }) => {
                     self.room.store(0, Ordering::Relaxed);
                     return Ok(LogStep::Blocked(now + RETRY_EVERY));
                 }
@@ -358,7 +369,7 @@ impl<D: Disk> NodeLog<D> {
             }
             match self.write_part(cursor) {
                 Ok(written) => (number, woken) = written,
-                Err(WalError::NoRoom { .. }) => {
+                Err(WalError::NoSpace { .. }) => {
                     self.room.store(0, Ordering::Relaxed);
                     cursor.due = now + RETRY_EVERY;
                     return Ok(LogStep::Blocked(cursor.due));
@@ -397,7 +408,7 @@ impl<D: Disk> NodeLog<D> {
             lock(&self.timing).allowance += ALLOWANCE_PER_MIB * ((end - limit) >> 20) as u32;
         }
         let outcome = self.write(&group.records, start..end);
-        let is_blocked = matches!(outcome, Err(WalError::NoRoom { .. }));
+        let is_blocked = matches!(outcome, Err(WalError::NoSpace { .. }));
         self.blocked.store(is_blocked, Ordering::Relaxed);
         if is_blocked && self.forget_ahead(cursor)? {
             return self.write_part(cursor);
@@ -420,8 +431,9 @@ impl<D: Disk> NodeLog<D> {
         Ok((self.durable().0 + count as u64, woken))
     }
 
-    /// Writes the queue's [`Body::Forget`] records ahead of an append that has no room, since their replicas may pin the segments
-    /// that it needs. The other queued records of those replicas are dropped. Returns whether there were any.
+    /// Called when an append does not fit. Writes the queued [`Body::Forget`] records out of order, because they remove replicas whose
+    /// entries may keep old segments from being freed. Drops the other queued records of those replicas. Returns whether there was a
+    /// `Forget` record.
     #[cold]
     fn forget_ahead(&self, cursor: &mut LogCursor) -> Result<bool, WalError> {
         let (group, mut later) = (&mut cursor.group, std::mem::take(&mut *lock(&self.queue)));
@@ -465,7 +477,7 @@ impl<D: Disk> NodeLog<D> {
         Ok(sync.woken)
     }
 
-    /// Syncs what was written so far, whatever the setting.
+    /// Syncs all written records, whatever the setting.
     ///
     /// # Errors
     /// The log has failed.
@@ -482,7 +494,7 @@ impl<D: Disk> NodeLog<D> {
         Ok(())
     }
 
-    /// Syncs, and records a clean stop. No shard may take a turn afterwards.
+    /// Syncs, and records a clean stop. No shard may run a turn afterwards.
     ///
     /// # Errors
     /// The stop does not count as clean.
@@ -492,19 +504,19 @@ impl<D: Disk> NodeLog<D> {
         self.marker.remove()
     }
 
-    /// Releases a replica's entries up to `index`, which a snapshot covers. This bypasses the queue, which may be
-    /// waiting for the space.
+    /// Releases a replica's entries up to `index`, which a snapshot covers. This bypasses the write queue, which may be blocked until
+    /// this very space is freed.
     ///
     /// # Errors
     /// The log has failed.
     pub fn purge(&self, shard: ShardId, replica: ReplicaId, index: u64) -> Result<(), WalError> {
-        // Segments go only if what follows them is durable.
+        // A segment may be removed only if the records after it are durable.
         self.sync()?;
         lock(&self.wal).purge(shard, replica, index);
         Ok(())
     }
 
-    /// Whether the spare segment is missing.
+    /// Whether `keep_up` is due, because the spare segment is missing: the file that is prepared in advance as the log's next segment.
     pub fn needs_upkeep(&self) -> bool {
         self.needs_upkeep.load(Ordering::Relaxed)
     }
@@ -513,7 +525,7 @@ impl<D: Disk> NodeLog<D> {
     /// that pin the oldest one, and passes a failure of that to `warn`.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`] while the disk is full.
+    /// [`WalError::NoSpace`] while the disk is full.
     pub fn keep_up(
         &self,
         clock: impl Fn() -> Duration,
@@ -529,21 +541,21 @@ impl<D: Disk> NodeLog<D> {
         let seconds = self.room_on_disk.segment_bytes() / FAST_BYTES_PER_SECOND;
         let earlier = lock(&self.trim_at).filter(|_| !has_grown);
         *lock(&self.trim_at) = earlier.or(Some(began + Duration::from_secs(seconds)));
-        if matches!(outcome, Err(WalError::NoRoom { .. })) && began >= *next_carry {
-            // A log that is rarely synced holds segments that only a sync releases.
+        if matches!(outcome, Err(WalError::NoSpace { .. })) && began >= *next_carry {
+            // Sync first, because segments can be freed only after a sync, which may be rare under the `fsync` setting.
             self.sync()?;
-            // If the log itself failed, the next append finds out.
+            // If the log itself has failed, the next append reports that.
             self.carry_over().unwrap_or_else(warn);
             *next_carry = began + (clock() - began) * CARRY_SPACING;
             outcome = self.run_upkeep();
         }
         self.room.store(lock(&self.wal).room(), Ordering::Relaxed);
-        let is_full = matches!(outcome, Err(WalError::NoRoom { .. }));
+        let is_full = matches!(outcome, Err(WalError::NoSpace { .. }));
         self.full.store(is_full, Ordering::Relaxed);
         outcome
     }
 
-    /// Frees the disk space that only a fast-growing log would reuse, if the log has begun no segment for a while.
+    /// If the log has begun no new segment for a while, frees most of the old segment files that were kept for reuse.
     ///
     /// # Errors
     /// The log has failed.
@@ -675,10 +687,43 @@ mod tests {
         let (room, limits) = (wal.room(), LogLimits::default());
         let log = NodeLog::new(wal, marker, Fsync::Always, limits);
         append(&log, (room - limits.kept_from(Priority::Data)) as usize);
-        assert!(log.has_room(1, Priority::Data));
+        assert!(log.has_space(1, Priority::Data));
         disk.set_free_bytes(Some(0));
-        assert!(!log.has_room(1, Priority::Data));
-        assert!(log.has_room(1, Priority::Freeing));
+        assert!(!log.has_space(1, Priority::Data));
+        assert!(log.has_space(1, Priority::Freeing));
+    }
+
+    #[test]
+    fn upkeep_of_a_full_log_relocates_the_entry_that_pins_its_oldest_segment() {
+        let disk = Arc::new(MemDisk::new());
+        let (log, mut cursor) = open_on(Arc::clone(&disk), Fsync::Always);
+        let (term, replica) = (1, ReplicaId(1));
+        let mut push = |shard, body| {
+            let (shard, mut records) = (ShardId(shard), Records::default());
+            records.push(&Record {
+                shard,
+                replica,
+                body,
+            });
+            log.append(&mut records).unwrap();
+            assert!(sync(&log, &mut cursor, SECOND).is_some());
+        };
+        let entry = |index, payload| Body::Entry {
+            term,
+            index,
+            payload,
+        };
+        // No snapshot has the entry of shard 1, which may be uncommitted.
+        push(1, entry(1, &[0; 10][..]));
+        let (vote, commit) = (1, 0);
+        push(0, Body::HardState { term, vote, commit });
+        (1..=12).for_each(|index| push(0, entry(index, &[0; 700])));
+        log.with_wal(|wal| wal.purge(ShardId(0), replica, 12));
+        disk.set_free_bytes(Some(0));
+        log.keep_up(Duration::default, |error| panic!("{error}"))
+            .unwrap();
+        assert!(!log.is_full());
+        assert_eq!(log.with_wal(|wal| wal.pinned()), None);
     }
 
     #[test]

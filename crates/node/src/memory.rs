@@ -2,6 +2,8 @@
 //!
 //! Leaders read it to compute the budgets of their entries. Apply never reads it. See `docs/adr/0022-memory-budgets.md`.
 
+pub(crate) mod job_gate;
+pub(crate) mod process;
 pub(crate) mod shares;
 pub(crate) mod tiers;
 
@@ -10,23 +12,26 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock};
 
 use base::spare::Spare;
-use base::{Feature, Format, NodeId, lock};
-use meta::NodeStatus;
+use base::{NodeId, lock};
+use cluster_map::NodeStatus;
 
 use shares::Shares;
 use tiers::Tiers;
 
+/// The default number of snapshots that a node receives at a time.
+pub(crate) const SNAPSHOTS_RECEIVED_AT_ONCE: usize = 2;
 /// The part of a process's memory that is left to buffers: a quarter, and at most this.
 const BUFFER_BYTES: usize = 512 << 20;
-/// With replicas, half of a process's memory, and at most this, lies above the hard limit.
+/// In a replicated shard, the hard limit on data leaves half of a process's memory free, but at most this much.
 const CLUSTER_BYTES: usize = 512 << 20;
-/// Data stops growing when 5 % of a process's memory is free. A small one keeps an eighth, up to this, for the requests that are under way.
+/// Data stops growing when only 5 % of a process's memory is free. A small process keeps more free for requests in flight: an eighth of
+/// its memory, up to this size.
 const MARGIN_BYTES: usize = 128 << 20;
 
-/// See the module.
+/// The memory usage of all shards of this node, and the process limits of all nodes.
 #[derive(Debug)]
 pub struct NodeMemory {
-    /// The driver measures it.
+    /// The spare memory of the process, which the driver measures.
     pub spare: Spare,
     shards: AtomicUsize,
     used_bytes: AtomicUsize,
@@ -52,17 +57,18 @@ struct Process {
 /// The limits on the data of a node, for the leader of one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limits {
-    /// `maxmemory`, or the guard in its place.
+    /// The size at which keys are evicted or writes are refused: `maxmemory`, or the guard (see `is_guard`).
     pub(crate) soft_bytes: usize,
-    /// Whether that is the guard. It never evicts, because it falls whenever a smaller node joins.
+    /// Whether `soft_bytes` is the guard: the automatic limit without `maxmemory`. The guard never evicts, because it falls whenever a
+    /// smaller node joins.
     pub(crate) is_guard: bool,
-    /// Transactions and scripts stop here.
+    /// The size at which even a running transaction or script is stopped.
     pub(crate) hard_bytes: usize,
-    /// The longest string.
+    /// The maximum length of a string value.
     pub(crate) string_bytes: usize,
     /// How far the resident memory of the fullest replica may still grow.
     pub(crate) spare_bytes: usize,
-    /// The part of it that no request gets for its replies and temporary data, because those are copied on their way.
+    /// The part of `spare_bytes` that is kept in reserve, because replies and temporary data are copied on their way to the client.
     pub(crate) kept_bytes: usize,
 }
 
@@ -74,11 +80,10 @@ pub(crate) struct Capacity {
     spare_bytes: usize,
     shards: usize,
     replicas: usize,
-    format: Format,
 }
 
 impl NodeMemory {
-    /// For a node of a cluster with that many shards.
+    /// Creates the accounting for a node of a cluster with that many shards.
     pub fn new(shards: usize) -> NodeMemory {
         NodeMemory {
             spare: Spare::default(),
@@ -96,7 +101,7 @@ impl NodeMemory {
         }
     }
 
-    /// The same with the spare memory that the node's front ends use.
+    /// Like [`NodeMemory::new`], but shares the `spare` memory with the node's front ends.
     pub fn with_spare(shards: usize, spare: &Spare) -> NodeMemory {
         NodeMemory {
             spare: spare.clone(),
@@ -104,7 +109,7 @@ impl NodeMemory {
         }
     }
 
-    /// Takes the process limit of this node ahead of its first status.
+    /// Records the process limit of this node ahead of its first status.
     pub fn note_limit(&self, node: NodeId, limit_bytes: usize) {
         self.node.get_or_init(|| node);
         self.process_bytes.store(limit_bytes, Ordering::Relaxed);
@@ -117,7 +122,7 @@ impl NodeMemory {
         );
     }
 
-    /// Takes the statuses of the live nodes. A node that is down keeps its limit, because it has to catch up later.
+    /// Records the statuses of the live nodes. A node that is down keeps its limit, because it has to catch up later.
     pub fn note_statuses<'s>(&self, statuses: impl Iterator<Item = (NodeId, &'s NodeStatus)>) {
         let statuses: Vec<_> = statuses.collect();
         self.shares().set_statuses(&statuses);
@@ -145,7 +150,8 @@ impl NodeMemory {
         self.used_bytes.load(Ordering::Relaxed)
     }
 
-    /// The memory that snapshots hold beside [`NodeMemory::used_bytes`].
+    /// The memory that the shards hold beside [`NodeMemory::used_bytes`]: deleted or overwritten data that is kept for a snapshot or not
+    /// yet freed, the speculations of transactions, and the staged keys of moving slots.
     pub(crate) fn retained_bytes(&self) -> usize {
         self.retained_bytes.load(Ordering::Relaxed)
     }
@@ -185,11 +191,7 @@ impl NodeMemory {
     }
 
     /// `None` while none of the nodes has reported a limit.
-    pub(crate) fn capacity(
-        &self,
-        nodes: impl Iterator<Item = NodeId> + Clone,
-        format: Format,
-    ) -> Option<Capacity> {
+    pub(crate) fn capacity(&self, nodes: impl Iterator<Item = NodeId> + Clone) -> Option<Capacity> {
         let processes = lock(&self.processes);
         let known = nodes.clone().filter_map(|node| processes.get(&node));
         let spare = |process: &Process| {
@@ -202,29 +204,27 @@ impl NodeMemory {
             spare_bytes: known.map(spare).min()?,
             shards: self.shards(),
             replicas: nodes.count(),
-            format,
         })
     }
 }
 
 /// How much memory the data of a process may take. In the arguments, 0 stands for no limit.
 pub fn data_limit_bytes(maxmemory: usize, process_bytes: usize) -> Option<usize> {
-    limit_bytes(maxmemory, process_bytes, 1, 1, Format::LATEST)
+    limit_bytes(maxmemory, process_bytes, 1, 1)
 }
 
-/// The same for a node of a cluster.
+/// Like [`data_limit_bytes`], for a node of a cluster.
 pub(crate) fn replica_limit_bytes(
     maxmemory: usize,
     status: Option<&NodeStatus>,
     shards: usize,
     replicas: usize,
-    format: Format,
 ) -> Option<usize> {
     let process_bytes = status.map_or(0, |it| it.memory_limit_bytes) as usize;
-    // With tiering, it has the limits of a single node, and spills well below them.
-    let is_tiered = format.has(Feature::Tiering) && status.is_some_and(|it| it.tier.is_some());
+    // A node with tiering has the limits of a single node, and spills well below them.
+    let is_tiered = status.is_some_and(|it| it.tier.is_some());
     let replicas = if is_tiered { 1 } else { replicas };
-    limit_bytes(maxmemory, process_bytes, shards, replicas, format)
+    limit_bytes(maxmemory, process_bytes, shards, replicas)
 }
 
 fn limit_bytes(
@@ -232,20 +232,19 @@ fn limit_bytes(
     process_bytes: usize,
     shards: usize,
     replicas: usize,
-    format: Format,
 ) -> Option<usize> {
     let capacity = (process_bytes > 0).then_some(Capacity {
         process_bytes,
         spare_bytes: usize::MAX,
         shards,
         replicas,
-        format,
     });
     Limits::new(maxmemory, capacity).map(|limits| limits.soft_bytes)
 }
 
 impl Capacity {
-    /// A shard with tiering judges each of its nodes as a single one.
+    /// The capacity as if the shard had one replica, so that `Limits::new` keeps no memory free for copies that travel between nodes. It
+    /// applies to shards with tiering.
     pub(crate) fn unreplicated(self) -> Capacity {
         Capacity {
             replicas: 1,
@@ -260,7 +259,7 @@ impl Limits {
         self.hard_bytes.saturating_sub(held).min(self.spare_bytes)
     }
 
-    /// The resident memory that a request may take for more than its known growth.
+    /// The resident memory that a request may take for needs that cannot be predicted, such as replies and temporary data.
     pub(crate) fn open_bytes(&self) -> usize {
         self.spare_bytes.saturating_sub(self.kept_bytes)
     }
@@ -282,7 +281,6 @@ impl Limits {
             spare_bytes,
             shards,
             replicas,
-            format,
         } = capacity;
         let string_bytes = process_bytes / 8;
         let usable = process_bytes - (process_bytes / 4).min(BUFFER_BYTES);
@@ -298,13 +296,13 @@ impl Limits {
                 kept_bytes: 0,
             });
         }
-        // An older node that catches up by snapshot holds its old state until the new one is loaded.
-        let copies = shards.min(crate::transfer::Settings::default().receiving);
+        // `older_bytes` is the hard limit of format 3, in which a node that caught up by snapshot had to hold both its old and its new
+        // state.
+        let copies = shards.min(SNAPSHOTS_RECEIVED_AT_ONCE);
         let older_bytes = usable / (shards + copies) * shards;
-        if replicas > 1 && format.lacks(Feature::Tiering) {
-            hard_bytes = hard_bytes.min(older_bytes);
-        } else if replicas > 1 {
-            // Large entries and replies have copies on their way between nodes and shards. An upgrade must not lower the limit.
+        if replicas > 1 {
+            // Keep memory for the copies of large entries and replies that travel between nodes and shards. But do not go below
+            // `older_bytes` for that: an upgrade must not lower the limit.
             let kept_bytes = CLUSTER_BYTES.min(process_bytes / 2);
             hard_bytes = hard_bytes.min(older_bytes.max(process_bytes - kept_bytes));
         }
@@ -325,15 +323,6 @@ mod tests {
 
     /// The soft and hard limit and the spare memory for replicas with (limit, resident), all in MiB.
     fn limits(maxmemory: usize, shards: usize, replicas: &[(usize, usize)]) -> [usize; 3] {
-        limits_in(Format::LATEST, maxmemory, shards, replicas)
-    }
-
-    fn limits_in(
-        format: Format,
-        maxmemory: usize,
-        shards: usize,
-        replicas: &[(usize, usize)],
-    ) -> [usize; 3] {
         let memory = NodeMemory::new(shards);
         let nodes = (0..replicas.len()).map(|number| NodeId(number as u64));
         let processes = replicas.iter().map(|(limit, resident)| Process {
@@ -341,7 +330,7 @@ mod tests {
             resident_bytes: resident << 20,
         });
         *memory.processes.lock().unwrap() = nodes.clone().zip(processes).collect();
-        let limits = Limits::new(maxmemory << 20, memory.capacity(nodes, format)).unwrap();
+        let limits = Limits::new(maxmemory << 20, memory.capacity(nodes)).unwrap();
         [limits.soft_bytes, limits.hard_bytes, limits.spare_bytes].map(|bytes| bytes >> 20)
     }
 
@@ -350,8 +339,7 @@ mod tests {
         assert_eq!(limits(0, 1, &[(1024, 0)]), [604, 672, 896]);
         let three = [(4096, 3800), (1024, 0), (8192, 0)];
         assert_eq!(limits(0, 1, &three), [460, 512, 91]);
-        assert_eq!(limits_in(Format::V3, 0, 1, &three), [345, 384, 91]);
-        assert_eq!(limits_in(Format::V3, 0, 16, &three), [604, 672, 91]);
+        assert_eq!(limits(0, 16, &three), [604, 672, 91]);
     }
 
     #[test]
@@ -361,7 +349,10 @@ mod tests {
         for (shards, mib) in (1..40).flat_map(|it| (1..40).map(move |n| (it, n * 128))) {
             let (three, single) = ([(mib, 0); 3], limits(0, 1, &[(mib, 0)])[0]);
             let guard = limits(0, shards, &three)[0];
-            assert!(guard >= limits_in(Format::V3, 0, shards, &three)[0]);
+            let usable = (mib << 20) - (mib << 18).min(BUFFER_BYTES);
+            let copies = shards.min(SNAPSHOTS_RECEIVED_AT_ONCE);
+            let in_format_3 = (usable / 8 * 7).min(usable / (shards + copies) * shards);
+            assert!(limits(0, shards, &three)[1] >= in_format_3 >> 20);
             assert!(guard == single || mib < 1536);
         }
     }
@@ -382,10 +373,10 @@ mod tests {
                 set_aside: String::new(),
                 tier,
             };
-            replica_limit_bytes(0, Some(&status), 4, 3, Format::LATEST).map(|it| it >> 20)
+            replica_limit_bytes(0, Some(&status), 4, 3).map(|it| it >> 20)
         };
         assert_eq!(guard(None), Some(460));
-        assert_eq!(guard(Some(meta::TierStatus::default())), Some(604));
+        assert_eq!(guard(Some(cluster_map::TierStatus::default())), Some(604));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! A snapshot file as exports and archives get it: with its cold values in place of their stubs.
+//! A self-contained snapshot file for exports and backups, with the cold values in place of their stubs.
 
 use std::io::{self, Read, Seek, SeekFrom};
 
@@ -10,16 +10,16 @@ use wal::{Disk, SnapshotReader};
 
 use crate::tiering::Tiering;
 
-/// See the module. It keeps the file's segments from being deleted.
+/// Reads a snapshot in chunks, with its cold values inlined. It keeps the snapshot's segments from being deleted.
 pub struct PlainFile<D: Disk> {
     file: Option<Chunks<D>>,
     segments: Segments,
-    /// Takes the file over at the first read, if there are segments.
+    /// Takes over `file` at the first read, if the snapshot has segments.
     plain: Option<PlainSnapshot<Chunks<D>>>,
 }
 
 impl<D: Disk> PlainFile<D> {
-    /// It does no I/O.
+    /// Pins the snapshot's segments, without any I/O.
     ///
     /// # Errors
     /// A segment is missing.
@@ -39,7 +39,7 @@ impl<D: Disk> PlainFile<D> {
         })
     }
 
-    /// The chunk of that number, of [`SnapshotReader::CHUNK_BYTES`]; empty past the end. It blocks.
+    /// Reads the chunk with that number, of [`SnapshotReader::CHUNK_BYTES`], or an empty one past the end. Blocks on the disk.
     ///
     /// # Errors
     /// The file or a value is damaged.
@@ -70,7 +70,7 @@ impl<D: Disk> PlainFile<D> {
 struct Chunks<D: Disk> {
     reader: SnapshotReader<D>,
     offset: u64,
-    /// With its number.
+    /// The chunk that was read last, with its number.
     last: Option<(u64, Vec<u8>)>,
 }
 

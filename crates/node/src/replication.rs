@@ -1,32 +1,31 @@
-//! How many replicas hold the writes that were acknowledged before some moment: what `WAIT`, `WAITAOF` and `SAVE` decide by.
+//! Counts the replicas that hold the writes acknowledged before some moment, for `WAIT`, `WAITAOF` and `SAVE`.
 //!
-//! The coordinator asks all nodes for a [`Position`] in each shard, again and again, and feeds the answers to a [`Tally`].
+//! The coordinator repeatedly asks all nodes for a [`Position`] in each shard, and feeds the answers to a [`Tally`].
 //!
-//! 1. The *target* is the applied index of the current leader, which covers every acknowledged write. A deposed leader may
-//!    report too little, so it must hold a lease, or a majority of the voters must report no later term (Raft's ReadIndex).
-//! 2. A replica holds the target if it says so, or if the leader has its acknowledgement. Only committed entries count, as
-//!    others may be replaced.
-//! 3. It holds the target on disk only if it says so itself: `storage.fsync` is a setting of each node.
-//!
-//! Nodes of format 1 report nothing. What only they could confirm is neither counted nor waited for.
+//! 1. The *target* is the applied index of the current leader, which covers every acknowledged write. A deposed leader may report too
+//!    low an index. So the leader must hold a lease, or a majority of the voters must report no later term (Raft's ReadIndex).
+//! 2. A replica holds the target if it reports that, or if the leader has its acknowledgement. Only committed entries count, because
+//!    uncommitted ones may still be replaced.
+//! 3. A replica counts as holding the target on disk only if it reports that itself. Its acknowledgement to the leader does not prove
+//!    it, because each node has its own `storage.fsync`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::layout::{List, MayBeZero};
 use base::{NodeId, layout};
-use meta::Role;
+use cluster_map::Role;
 use shard::Shard;
 
-/// How far one replica is.
+/// The log position of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     term: u64,
-    /// The last committed entry that is in its log.
+    /// The last committed entry in the replica's log.
     stored: u64,
     applied: u64,
     has_lease: bool,
-    /// Empty unless it leads and has applied all entries of earlier terms.
+    /// Empty unless the replica leads and has applied all entries of earlier terms.
     members: Vec<Member>,
 }
 
@@ -34,7 +33,7 @@ pub struct Position {
 struct Member {
     node: NodeId,
     votes: bool,
-    /// The last committed entry that it has acknowledged; 0 while it is down.
+    /// The last committed entry that the member has acknowledged; 0 while it is down.
     stored: u64,
 }
 
@@ -80,21 +79,18 @@ impl Position {
 pub struct Copies {
     /// Whether the leader is one of them.
     pub leader: bool,
-    /// How many others there are.
+    /// The number of followers among them.
     pub followers: usize,
 }
 
-/// The answers about one shard. All must have been asked for after the writes in question were acknowledged.
+/// Collects the positions of one shard. All must have been requested after the writes in question were acknowledged.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// Whether only synced copies count. Each node then syncs its log between taking a position and sending it.
     on_disk: bool,
     positions: BTreeMap<NodeId, Position>,
-    old_nodes: BTreeSet<NodeId>,
     /// The leader, and the index to reach.
     target: Option<(NodeId, u64)>,
-    /// The followers in a majority, if a node of format 1 leads.
-    under_old_leader: Option<usize>,
 }
 
 impl Tally {
@@ -108,7 +104,6 @@ impl Tally {
 
     /// Records a node's answer.
     pub fn note(&mut self, node: NodeId, position: Position) {
-        self.old_nodes.remove(&node);
         self.positions.insert(node, position);
         if self.target.is_none() {
             let leader = self
@@ -117,12 +112,6 @@ impl Tally {
                 .find(|(_, it)| self.is_current_leader(it));
             self.target = leader.map(|(node, leader)| (*node, leader.applied));
         }
-    }
-
-    /// Records that a node of format 1 cannot answer. If it leads, `voters` is their number.
-    pub fn note_old(&mut self, node: NodeId, voters: Option<usize>) {
-        self.old_nodes.insert(node);
-        self.under_old_leader = voters.map(|voters| voters / 2).or(self.under_old_leader);
     }
 
     fn is_current_leader(&self, leader: &Position) -> bool {
@@ -137,36 +126,23 @@ impl Tally {
         self.target
     }
 
-    /// The copies that are confirmed so far.
-    pub fn copies(&self) -> Copies {
-        match (self.target, self.under_old_leader) {
-            // It acknowledged the writes, so a majority has them.
-            (None, Some(followers)) if !self.on_disk => Copies {
-                leader: true,
-                followers,
-            },
-            _ => self.count(|_| !self.on_disk),
-        }
-    }
-
-    /// Whether the wait for `wanted` is over: they are confirmed, or the rest could only be by nodes of format 1.
+    /// Whether the copies in `wanted` are confirmed.
     pub fn is_done(&self, wanted: Copies) -> bool {
-        if self.target.is_none() {
-            return self.under_old_leader.is_some();
-        }
-        let copies = self.count(|node| !self.on_disk || self.old_nodes.contains(&node));
-        copies.leader >= wanted.leader && copies.followers >= wanted.followers
+        let copies = self.copies();
+        self.target.is_some()
+            && copies.leader >= wanted.leader
+            && copies.followers >= wanted.followers
     }
 
-    /// Counts the nodes that report the target, and those for which a leader's report suffices.
-    fn count(&self, leader_suffices: impl Fn(NodeId) -> bool) -> Copies {
+    /// The copies that are confirmed so far: by their own nodes, or by a leader unless they must be on disk.
+    pub fn copies(&self) -> Copies {
         let Some((leader, target)) = self.target else {
             return Copies::default();
         };
         let own = self.positions.iter().map(|(node, it)| (*node, it.stored));
         let members = self.positions.values().flat_map(|it| &it.members);
         let acknowledged = members
-            .filter(|it| leader_suffices(it.node))
+            .filter(|_| !self.on_disk)
             .map(|it| (it.node, it.stored));
         let holders = own
             .chain(acknowledged)
@@ -194,7 +170,7 @@ mod tests {
         }
     }
 
-    /// A leader of the nodes 1 to 3, which have acknowledged so much.
+    /// A leader of the nodes 1 to 3, which have acknowledged the indexes in `stored`.
     fn leader(term: u64, has_lease: bool, stored: [u64; 3]) -> Position {
         let member = |(node, stored)| Member {
             node: NodeId(node),
@@ -245,19 +221,7 @@ mod tests {
         assert_eq!(tally.copies(), copies(0));
         tally.note(NodeId(2), follower(1, 10));
         assert!(!tally.is_done(copies(2)));
-        tally.note_old(NodeId(3), None);
-        assert!(tally.is_done(copies(2)));
         assert_eq!(tally.copies(), copies(1));
-    }
-
-    #[test]
-    fn an_old_leader_proves_a_majority_and_no_disk() {
-        for (on_disk, expected) in [(false, copies(2)), (true, Copies::default())] {
-            let mut tally = Tally::new(on_disk);
-            tally.note_old(NodeId(1), Some(5));
-            assert!(tally.is_done(copies(4)));
-            assert_eq!(tally.copies(), expected);
-        }
     }
 
     #[test]

@@ -9,15 +9,15 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use base::{Format, NodeId, ShardId, lock};
+use cluster_map::{ClusterKey, ClusterMap, Role};
 use keyspace::Settings;
-use meta::{ClusterKey, ClusterMap, Role};
 use tracing::{debug, warn};
 
 use crate::dispatch::Driver;
-use crate::turn::BusyThreshold;
-use crate::{KnownSlots, Order};
+use crate::slots::KnownSlots;
+use crate::turn::{BusyThreshold, Order};
 
-/// Shared by all threads of a node.
+/// The newest settings and cluster layout that this node knows, shared by all threads.
 #[derive(Default)]
 pub struct KnownSettings {
     /// The owners of the slots.
@@ -29,13 +29,13 @@ pub struct KnownSettings {
     has_map: AtomicBool,
     /// The newest map has one node.
     is_alone: AtomicBool,
-    /// The cluster was bootstrapped in a format without `BUSY`, whose clients wait for a script.
+    /// The cluster was bootstrapped in a format that had no `BUSY` replies. So by default, its clients still wait for a long script.
     is_upgraded: AtomicBool,
     /// The number of shards in the low [`SHARD_BITS`], and above them the version of the resize that set it.
     shards: AtomicU64,
     /// The epoch of the newest map, and the nodes of each shard's voters in it.
     voters: Mutex<(u64, Vec<Vec<NodeId>>)>,
-    /// The key and the nodes of that map.
+    /// The cluster key and the node ids in the newest map.
     members: Mutex<(Option<ClusterKey>, Arc<BTreeSet<NodeId>>)>,
     /// The names of those nodes.
     names: Mutex<BTreeMap<NodeId, String>>,
@@ -51,6 +51,12 @@ impl KnownSettings {
         Format::from_number(self.format.load(Ordering::Relaxed).into()).unwrap_or(Format::FIRST)
     }
 
+    /// Whether the cluster's format is one in which this version serves clients.
+    #[inline]
+    pub fn is_format_served(&self) -> bool {
+        self.format.load(Ordering::Acquire) >= Format::OLDEST_SERVED.number()
+    }
+
     /// Whether the settings, and with them users and passwords, have been read from a cluster map.
     pub fn has_map(&self) -> bool {
         self.has_map.load(Ordering::Acquire)
@@ -62,9 +68,10 @@ impl KnownSettings {
         u32::from(self.shards.load(Ordering::Acquire) as u16)
     }
 
-    /// Takes the owners of the slots, and then the number of shards and their voters, unless newer ones are known.
+    /// Adopts the owners of the slots and the format, and then the number of shards and their voters, unless newer ones are known.
     pub fn adopt_layout(&self, map: &ClusterMap) {
         self.slots.adopt(&map.slots);
+        (self.format).fetch_max(map.format().number(), Ordering::Release);
         let shards = map.resizing.version << SHARD_BITS | u64::from(map.shards);
         self.shards.fetch_max(shards, Ordering::AcqRel);
         let voters_of = |shard| {
@@ -120,14 +127,15 @@ impl KnownSettings {
         }
     }
 
-    /// Takes settings that shard 0 has decided. If they are newer it returns true, and [`Self::order_shards`] is due.
+    /// Adopts settings that shard 0 has decided, if they are newer than the known ones. Returns whether they were; if so, the caller
+    /// must call [`Self::order_shards`].
     pub fn adopt(&self, settings: Settings) -> bool {
         let mut known = lock(&self.settings);
         if settings.version() <= known.version() {
             return false;
         }
         *known = Arc::new(settings);
-        // Under the lock, so that the listener never sees older ones later.
+        // Call the listener under the lock, so that it never sees older settings after newer ones.
         if let Some(listen) = self.listener.get() {
             listen(&known);
         }
@@ -135,23 +143,21 @@ impl KnownSettings {
     }
 
     pub(crate) fn adopt_map(&self, map: &ClusterMap) -> bool {
-        self.format
-            .fetch_max(map.format().number(), Ordering::Relaxed);
         self.adopt_layout(map);
         self.is_upgraded
             .store(map.first_format == 0, Ordering::Relaxed);
-        let is_newer = self.adopt_encoded(&map.settings);
+        let is_newer = self.adopt_settings_of(map);
         self.has_map.store(true, Ordering::Release);
         is_newer
     }
 
-    /// As [`Self::adopt`], for those of a map.
-    fn adopt_encoded(&self, settings: &meta::Settings) -> bool {
+    /// Like [`Self::adopt`], for the settings in a cluster map.
+    fn adopt_settings_of(&self, map: &ClusterMap) -> bool {
         let known = self.get();
-        if settings.version <= known.version() {
+        if map.settings.version <= known.version() {
             return false;
         }
-        let decoded = known.decode_similar(&settings.bytes);
+        let decoded = shard::settings_of(&map.settings, &known);
         let decoded = decoded.inspect_err(|error| warn!(error, "cannot read the cluster settings"));
         decoded.is_ok_and(|settings| self.adopt(settings))
     }

@@ -1,14 +1,14 @@
 //! The owners of the slots as this node knows them.
 //!
-//! It is a cache for routing. Each shard's own state says which slots it owns, and a shard that gets a request for another
-//! slot answers with what it knows.
+//! It is a cache for routing. Each shard's own state says which slots it owns, and a shard that gets a request for another slot answers
+//! with its own slot map.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use base::{SlotMap, lock};
+use base::{ShardId, SlotMap, lock};
 
-/// Shared by all threads of a node.
+/// The node's cached slot map, shared by all threads.
 #[derive(Default)]
 pub struct KnownSlots {
     map: Mutex<Option<SlotMap>>,
@@ -16,7 +16,7 @@ pub struct KnownSlots {
 }
 
 impl KnownSlots {
-    /// The newest map; that of one shard until the node knows its cluster.
+    /// The newest slot map. Until the node knows its cluster, it is the map of a single shard.
     pub fn get(&self) -> SlotMap {
         lock(&self.map).clone().unwrap_or_default()
     }
@@ -27,7 +27,8 @@ impl KnownSlots {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Merges a map into the known one, and returns whether that has changed. The first one must be the cluster map's.
+    /// Merges `map` into the known slot map, and returns whether that changed it. The first call must pass the slot map of the cluster
+    /// map, not that of a single shard.
     pub fn adopt(&self, map: &SlotMap) -> bool {
         let mut known = lock(&self.map);
         let merged = Some(
@@ -42,4 +43,11 @@ impl KnownSlots {
         }
         has_changed
     }
+}
+
+/// A checksum of the slots that `shard` owns.
+pub(crate) fn share_of(slots: &SlotMap, shard: ShardId) -> u32 {
+    let mut bytes = Vec::new();
+    slots.encode_share(shard, &mut bytes);
+    crc32c::crc32c(&bytes)
 }

@@ -1,10 +1,13 @@
-//! When a node takes a snapshot on its own, and of which shard.
+//! Decides when a node takes a snapshot on its own, and of which shard.
 //!
-//! There are two reasons: the log takes too much disk space, or a restart would take too long to replay it. The log holds
-//! commands, so its size says little about the second: a script or a SUNIONSTORE of a few bytes can run for seconds.
-//! Replay repeats the work of apply, so the time that apply took, which the driver measures, is the cost of any command.
-//! With tiering there is a third: the last snapshot keeps value segments that the state no longer needs.
-//! With vector indexes there is a fourth: a restart links all vectors again that the last snapshot's graphs lack.
+//! There are four reasons:
+//! - The log takes too much disk space.
+//! - A restart would take too long to replay the log. The log holds commands, so its size says little about that: a script or a
+//!   SUNIONSTORE of a few bytes can run for seconds. Replay repeats the work of apply, so the cost is the time that apply took, which the
+//!   driver measures.
+//! - With tiering, the last snapshot keeps value segments that the state no longer needs.
+//! - With vector indexes, a restart would have to insert (*link*) into the search graphs all vectors that the last snapshot's graphs
+//!   lack.
 //!
 //! Snapshots are local to a replica and change no state, so replicas need not agree on any of this.
 
@@ -25,22 +28,24 @@ const PAYOFF: u32 = 4;
 const SNAPSHOT_BASE_COST: Duration = Duration::from_millis(10);
 /// The estimated cost for each byte of the keyspace: 200 MB/s.
 const SNAPSHOT_NANOS_PER_BYTE: u64 = 5;
-/// The next snapshot may be larger than the last one by one part in so many.
+/// The next snapshot is assumed to exceed the last one by at most its size divided by this.
 const GROWTH: u64 = 4;
-/// A log may grow to so many segments however small the data is.
+/// The number of segments that the log may reach however small the data is.
 const LOG_SEGMENTS: u64 = 4;
-/// The log grows by so many segments more while the continuous backup lags.
+/// The additional segments that the log may reach while the continuous backup lags.
 const ARCHIVE_SEGMENTS: u64 = 16;
-/// A log that has begun no segment for this long is slow: snapshots are rare even if it is kept short.
+/// A log that has begun no segment for this long counts as slow. It can be kept short without frequent snapshots.
 const SLOW_AFTER: Duration = Duration::from_secs(60);
-/// After this long without a new segment, the log of a node with cold values is kept short for the sake of restarts.
+/// A log that has begun no segment for this long counts as quiet. On a node with cold values, a quiet log is kept shorter, to speed up a
+/// restart.
 const QUIET_AFTER: Duration = Duration::from_secs(3);
-/// Snapshots hurry for this long after the log was last seen to grow by more than a segment in [`QUIET_AFTER`].
+/// Snapshots stay urgent for this long after the log last grew by more than one segment per [`QUIET_AFTER`].
 const FAST_FOR: Duration = Duration::from_secs(10);
-/// A snapshot should be done before a restart would read one part in so many of the cold values' size.
+/// The goal for a node with cold values: its snapshots and log together, which a restart must read, stay below the size of the cold
+/// values divided by this.
 const RESTART_DIVISOR: u64 = 8;
 
-/// See the module.
+/// The sizes and growth rates from which the node decides that a snapshot is due.
 #[derive(Debug)]
 pub struct SnapshotPolicy {
     every_bytes: Option<u64>,
@@ -50,7 +55,7 @@ pub struct SnapshotPolicy {
     /// The size of the log when it was last noted, and when it last grew.
     log_bytes: u64,
     grown_at: Duration,
-    /// Its size after it last shrank: about what it had grown by during a snapshot.
+    /// The log's size after it last shrank, which is about how much it grew during a snapshot.
     left_bytes: u64,
     fast_until: Duration,
     is_fast: bool,
@@ -58,18 +63,19 @@ pub struct SnapshotPolicy {
     is_quiet: bool,
     /// The size of the node's values on disk.
     cold_bytes: u64,
-    /// When there was last no garbage in value segments, or a snapshot for the sake of it.
+    /// The last time at which there was no *garbage*, or a snapshot was started to free it. Garbage is the value segments that only a
+    /// snapshot file still refers to.
     collected_at: Duration,
 }
 
-/// What a snapshot of one replica would save and cost.
+/// The replay time that a snapshot of one replica would save, and the size that determines its cost.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayCost {
     /// The replica's shard.
     pub shard: ShardId,
-    /// The time spent applying the entries after its newest snapshot.
+    /// The time spent applying the entries after the replica's newest snapshot.
     pub replay: Duration,
-    /// The size of its keyspace.
+    /// The size of the replica's keyspace.
     pub memory_bytes: u64,
 }
 
@@ -83,7 +89,8 @@ fn snapshot_cost(memory_bytes: u64) -> Duration {
     SNAPSHOT_BASE_COST + Duration::from_nanos(memory_bytes.saturating_mul(SNAPSHOT_NANOS_PER_BYTE))
 }
 
-/// Whether a snapshot is worth it for the links of search graphs that took `unsaved` to find. Less is, once linking has paused.
+/// Whether a snapshot is worth taking to save the graphs of vector indexes. `unsaved` is the time spent linking vectors since the last
+/// snapshot, which a restart would have to spend again. The threshold is lower once no vector has been linked for a while (`paused`).
 pub(crate) fn is_due_by_graphs(unsaved: Duration, paused: Duration, memory_bytes: u64) -> bool {
     let cost = snapshot_cost(memory_bytes).max(REPLAY_BUDGET / PAYOFF);
     unsaved
@@ -128,7 +135,7 @@ impl SnapshotPolicy {
                 let segments = (bytes - before).div_ceil(self.segment_size_bytes) as u32;
                 now < std::mem::replace(&mut self.grown_at, now) + QUIET_AFTER * segments
             }
-            // A snapshot may have freed more segments than were added meanwhile.
+            // The log can shrink and still be growing fast, if a snapshot has freed more segments than were added meanwhile.
             Ordering::Less => {
                 self.left_bytes = bytes;
                 self.is_fast && bytes > self.segment_size_bytes
@@ -148,7 +155,8 @@ impl SnapshotPolicy {
         self.cold_bytes = bytes;
     }
 
-    /// The shard whose snapshot frees the most value segments, if that is worth its size. Less is, after a long time.
+    /// The shard whose snapshot frees the most bytes of value segments, if that is worth the snapshot's size. The threshold is lower once
+    /// garbage has existed for a long time.
     pub(crate) fn due_by_garbage(
         &mut self,
         mut shards: Vec<(Garbage, ReplayCost)>,
@@ -182,7 +190,8 @@ impl SnapshotPolicy {
 
     /// The shard that pins the oldest segment, if the log should be compacted.
     pub fn due_by_size(&self, pin: Option<Pin>, is_disk_full: bool) -> Option<ShardId> {
-        // Entries that a snapshot already covers are kept for a replica that is catching up.
+        // If a snapshot already covers the pinning entries, they are kept for a replica that is catching up, and another snapshot would
+        // not help.
         let pin = pin.filter(|pin| !pin.has_snapshot)?;
         let segments = if self.is_slow { 1 } else { LOG_SEGMENTS };
         let most = self
@@ -197,16 +206,16 @@ impl SnapshotPolicy {
         pin.log_bytes > usual.saturating_add(ARCHIVE_SEGMENTS * self.segment_size_bytes)
     }
 
-    /// Whether the log grows fast and is kept short for restarts, so that a snapshot must begin and end without delay.
+    /// Whether snapshots are urgent: the log grows fast, and must stay short to meet the goal in `RESTART_DIVISOR`.
     pub(crate) fn is_pressing(&self) -> bool {
-        // Where the snapshots alone exceed the allowance, no hurry helps.
+        // `allowance` is the log size that meets the goal. If the snapshots alone exceed the goal, hurrying does not help.
         let allowance = (self.cold_bytes / RESTART_DIVISOR).checked_sub(self.sizes.values().sum());
         self.is_fast
             && self.every_bytes.is_none()
             && allowance.is_some_and(|it| it > 0 && it < 2 * self.log_bytes_max(LOG_SEGMENTS))
     }
 
-    /// Snapshots are cheap where most data is cold, and the log is then most of what a restart reads.
+    /// The log size that keeps a restart short. Where most data is cold, snapshots are cheap and the log is most of what a restart reads.
     fn log_bytes_for_restart(&self) -> u64 {
         let snapshots: u64 = self.sizes.values().sum();
         if self.every_bytes.is_some() || self.cold_bytes <= snapshots {
@@ -224,12 +233,12 @@ impl SnapshotPolicy {
 
     fn log_bytes_max(&self, segments: u64) -> u64 {
         let by_data = || (segments * self.segment_size_bytes).max(self.sizes.values().sum());
-        // The segment in use cannot be removed anyway.
+        // Allow one more segment: the one being written cannot be removed anyway.
         (self.every_bytes.unwrap_or_else(by_data)).saturating_add(self.segment_size_bytes)
     }
 
-    /// The shard whose snapshot shortens a restart most, if one is worth it. Shards are replayed one after the other, so
-    /// they share the budget; those that are too large to be worth a snapshot do not use it up for the others.
+    /// The shard whose snapshot shortens a restart most, if one is worth it. Shards are replayed one after the other, so their replay
+    /// times are added up and compared with `REPLAY_BUDGET`. A shard whose snapshot would cost too much is left out of that sum.
     pub fn due_by_replay(costs: impl Iterator<Item = ReplayCost>) -> Option<ShardId> {
         let mut avoidable = Duration::ZERO;
         let worst = costs

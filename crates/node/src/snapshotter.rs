@@ -1,9 +1,9 @@
 //! The background task that writes a node's snapshots, one at a time.
 //!
-//! It works in rounds. [`Snapshotter::plan`] picks the shards of a round: those that were asked for, those that failed
-//! before, or else the one that [`SnapshotPolicy`] names. The driver then calls [`Snapshotter::step`] until it is idle.
-//! [`Snapshotter::begin`] adds a snapshot of this very moment to the round; it is written when its turn comes.
-//! A snapshot is written, made durable and marked in the log, in that order; only then are older ones deleted.
+//! It works in rounds. [`Snapshotter::plan`] picks the shards of a round: those that were requested, those that failed before, or else the
+//! one that [`SnapshotPolicy`] names. The driver then calls [`Snapshotter::step`] until the task is idle. [`Snapshotter::begin`] captures
+//! a shard's state at once, and adds that snapshot to the round. A snapshot is written, made durable and recorded in the log, in that
+//! order; only then are older ones deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,26 +16,29 @@ use tracing::{info, warn};
 use wal::{Body, Disk, Record, SnapshotError, SnapshotId, SnapshotReader, Snapshots, WalError};
 
 use crate::dispatch::Storage;
+use crate::snapshot::{Making, Step, segment_bytes};
+use crate::snapshot_policy::SnapshotPolicy;
 use crate::tiering::Tiering;
-use crate::transfer::{Making, Step, segment_bytes};
-use crate::{Order, SnapshotPolicy};
+use crate::turn::Order;
 
 /// How often the policy is consulted.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The pause after a failed snapshot, unless the log is full.
 const PAUSE: Duration = Duration::from_secs(10);
-/// A full log may take no votes until a snapshot frees it, so the pause is then only this many times as long as the failed attempts.
+/// While the log is full, the pause after a failure is at most this multiple of the failed attempts' duration. Retrying is urgent then,
+/// because the log may be unable to record votes until a snapshot frees space.
 const FULL_LOG_SPACING: u32 = 4;
-/// After a snapshot that was due for the sake of the log.
+/// The pause after a round that the policy has started.
 const NEXT_LOOK: Duration = Duration::from_millis(10);
-/// A snapshot that waited for the keyspace takes one more step for each such time that it waited. With a single step between two
-/// long scripts it would never finish.
+/// A snapshot that had to wait for the keyspace takes one extra step per this much waiting. With a single step between two long scripts,
+/// it would never finish.
 const WAIT_PER_STEP: Duration = Duration::from_millis(4);
-/// So many more while [pressing](Snapshotter::is_pressing). That slows the writes that would outrun it.
+/// The extra steps per hold of the keyspace while the snapshot is [urgent](Snapshotter::is_pressing). They also slow down writes, which
+/// would otherwise grow the log faster than snapshots shorten it.
 const PRESSING_STEPS: u128 = 8;
 /// The most additional steps in a row.
 const EXTRA_STEPS: u128 = 128;
-/// They also end at this much output, because a step takes a large string whole.
+/// The extra steps also end at this much output, because one step copies a large string whole.
 const EXTRA_BYTES: usize = 8 << 20;
 
 /// Why a requested snapshot was not taken.
@@ -58,16 +61,16 @@ pub enum SnapshotStep {
     Working,
     /// The round is done with this shard.
     Done(ShardId, Result<SnapshotId, SnapshotFailure>),
-    /// The round is over. The next one is due after this time, or as soon as a snapshot is asked for.
+    /// The round is over. The next one is due after this time, or as soon as a snapshot is requested.
     Idle(Duration),
 }
 
 enum Stage<D: Disk> {
-    /// With `reuse`, an intact file of the present state will do.
+    /// Not begun. With `reuse`, an existing intact file of the present state is enough.
     Planned {
         reuse: bool,
     },
-    /// Begun, but needless if this file of the same state is intact.
+    /// Begun, but unnecessary if this existing file of the same state proves intact.
     Checking(Making<D>, SnapshotReader<D>),
     Writing(Making<D>),
     Durable(SnapshotId, SnapshotMeta, u64),
@@ -89,12 +92,12 @@ enum Failure {
     Void,
 }
 
-/// See the module.
+/// The snapshot task of a node: its current round, and the failures to retry.
 pub struct Snapshotter<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
     tiering: Arc<Tiering<D>>,
     policy: SnapshotPolicy,
-    /// The first one is in progress, since `began`.
+    /// The shards of the round. The first is in progress, since `began`.
     round: BTreeMap<ShardId, Stage<D>>,
     began: Duration,
     /// When the last round ended.
@@ -107,7 +110,7 @@ pub struct Snapshotter<D: Disk> {
 }
 
 impl<D: Disk> Snapshotter<D> {
-    /// The driver begins with [`Snapshotter::step`].
+    /// Creates an idle task. The driver's first call is [`Snapshotter::step`].
     pub fn new(
         snapshots: Arc<Snapshots<D>>,
         tiering: Arc<Tiering<D>>,
@@ -126,7 +129,8 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Begins a round, while idle. `wanted` shards get a new file; for `saved` ones, any file of the present state will do.
+    /// Begins a round; call it only while idle. `wanted` shards get a new file. For `saved` shards, any file of the present state is
+    /// enough.
     pub fn plan(
         &mut self,
         wanted: BTreeSet<ShardId>,
@@ -142,7 +146,8 @@ impl<D: Disk> Snapshotter<D> {
         self.forget_removed(driver);
         let before = self.due.take();
         if wanted.is_empty() {
-            // The shard of the last round may not have compacted the log yet.
+            // Skip the shard that the policy chose last round: its replica may not have compacted the log yet, so it would only seem
+            // due.
             self.due = self
                 .due_by_policy(driver)
                 .filter(|due| Some(*due) != before);
@@ -153,7 +158,7 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Whether it is too early to try again after a failure. It is checked each second, because the log may fill during the pause.
+    /// Whether it is too early to retry after a failure. This is checked each second, because the log may fill up during the pause.
     fn is_paused(&self, driver: &impl Storage) -> bool {
         if self.failed.is_empty() {
             return false;
@@ -167,7 +172,8 @@ impl<D: Disk> Snapshotter<D> {
         self.ended + LOOK_EVERY < failed_at + pause
     }
 
-    /// Whether writes are about to outrun the snapshots of a node with cold values. The driver then pauses less between steps.
+    /// Whether snapshots are urgent, because the log of a node with cold values grows too fast to keep restarts short. The driver then
+    /// pauses less between steps.
     pub fn is_pressing(&self) -> bool {
         self.policy.is_pressing()
     }
@@ -181,11 +187,10 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Begins a snapshot of the replica's present state at once, in place of the shard's snapshot in this round. Returns its
-    /// log index.
+    /// Begins a snapshot of the replica's present state at once, replacing the shard's snapshot in this round. Returns its log index.
     ///
     /// # Errors
-    /// [`SnapshotFailure::NoReplica`].
+    /// This node has no replica of the shard, or the replica has no state to save.
     pub fn begin(
         &mut self,
         shard: ShardId,
@@ -199,7 +204,7 @@ impl<D: Disk> Snapshotter<D> {
             Making::begin(replica.filter(|replica| replica.applied() > 0)?, keyspace)
         });
         if let Some(before) = before {
-            // Whoever waits for it must get an outcome even if no snapshot has begun.
+            // Keep the shard in the round: a caller that waits for it must get an outcome even if no snapshot has begun.
             self.round.insert(shard, Stage::Planned { reuse });
             if let Some(Err(error)) = before.into_making().map(|making| making.abandon(None)) {
                 warn!(%error, "cannot remove an unfinished snapshot");
@@ -217,7 +222,7 @@ impl<D: Disk> Snapshotter<D> {
         Ok(id.index)
     }
 
-    /// The log leaves no space for the snapshots of replicas that are gone.
+    /// Stops reserving disk space for the snapshots of replicas that are gone.
     fn forget_removed(&mut self, driver: &mut impl Storage) {
         if let Ok(files) = self.snapshots.list()
             && (self.policy).retain(|shard| files.iter().any(|id| id.shard == shard))
@@ -229,7 +234,8 @@ impl<D: Disk> Snapshotter<D> {
     fn due_by_policy(&mut self, driver: &mut impl Storage) -> Option<ShardId> {
         let garbage = self.tiering.collect(&self.snapshots);
         self.policy.note_cold(self.tiering.stats().live_bytes);
-        // `with_wal` clears this if there is a spare segment, even one that is too small for the direct write that has failed.
+        // Read this before `with_wal`, which clears the flag if there is a spare segment, even if that segment is too small for the
+        // append that has failed.
         let was_full = driver.is_disk_full();
         let (pin, room) = driver.with_wal(|wal| {
             self.policy.note_log(wal.log_bytes(), self.ended);
@@ -256,7 +262,7 @@ impl<D: Disk> Snapshotter<D> {
             })
     }
 
-    /// Does the next part of the round. It holds a keyspace only briefly, and never while it writes.
+    /// Does the next part of the round. It holds a keyspace only briefly, and never during a write.
     pub fn step(&mut self, now: Duration, driver: &mut impl Storage<Disk = D>) -> SnapshotStep {
         self.tiering.note_snapshotting(!self.round.is_empty());
         let Some((shard, stage)) = self.round.pop_first() else {
@@ -278,7 +284,7 @@ impl<D: Disk> Snapshotter<D> {
                 let making = driver.between_turns(shard, |replica, keyspace| {
                     Making::begin(replica.filter(|replica| replica.applied() > 0)?, keyspace)
                 });
-                // A snapshot that fails is retried whatever the cost.
+                // The replay cost can be reset before the snapshot succeeds, because a failed snapshot is retried whatever that cost is.
                 driver.reset_replay_cost(shard);
                 making.map(Stage::Writing).ok_or(Failure::Void)
             }
@@ -316,14 +322,14 @@ impl<D: Disk> Snapshotter<D> {
         }
     }
 
-    /// Gives up the snapshots in progress.
+    /// Abandons the snapshots in progress.
     pub fn stop(self, driver: &mut impl Storage) {
         for making in self.round.into_values().filter_map(Stage::into_making) {
             abandon(making, driver);
         }
     }
 
-    /// The snapshot of the replica's present state, if its file is there and intact.
+    /// The id of an existing, intact snapshot of the replica's present state.
     fn current(&self, shard: ShardId, driver: &mut impl Storage) -> Option<SnapshotId> {
         let id = driver.between_turns(shard, |replica, _| {
             let SnapshotMeta { term, index, .. } = replica?.snapshot_meta()?;
@@ -384,15 +390,17 @@ impl<D: Disk> Snapshotter<D> {
             body,
         }
         .encode(&mut records);
-        // The log would keep a record of a removed replica for ever, and a received snapshot may have overtaken this one.
+        // Append only if the replica is unchanged: the log would keep a removed replica's record forever, and a received snapshot may have
+        // overtaken this one.
         let mut sets_aside = false;
         let is_current = |here: &Shard| {
             sets_aside = here.awaits_set_aside() && here.committed() == index;
             here.replica() == replica && !here.is_installing() && here.snapshot_index() <= index
         };
         match driver.append_if(shard, records, is_current) {
-            // The order below lets the replica compact the log, which frees space.
-            Some(Ok(()) | Err(WalError::NoRoom { .. })) => {}
+            // Continue even if the log had no space for the record: `Order::SnapshotMade` lets the replica compact the log, which frees
+            // space.
+            Some(Ok(()) | Err(WalError::NoSpace { .. })) => {}
             Some(Err(failure)) => return Err(Failure::Log(failure)),
             None => {
                 self.snapshots.remove(id).map_err(Failure::Snapshot)?;
@@ -418,7 +426,7 @@ impl<D: Disk> Snapshotter<D> {
         Ok(())
     }
 
-    /// Deals with a failure, and returns what callers are told of it.
+    /// Handles a failure, and returns the error for the callers that wait for the snapshot.
     fn handle(
         &mut self,
         shard: ShardId,
@@ -432,7 +440,7 @@ impl<D: Disk> Snapshotter<D> {
                 SnapshotFailure::Stopping
             }
             Failure::Snapshot(error) => {
-                if matches!(error, SnapshotError::NoRoom { .. })
+                if matches!(error, SnapshotError::NoSpace { .. })
                     && let Err(failure) = driver.with_wal(|wal| wal.give_room())
                 {
                     return self.handle(shard, Failure::Log(failure), driver);
@@ -450,7 +458,8 @@ fn has_outgrown(shard: ShardId, driver: &mut impl Storage) -> bool {
         replica.is_some_and(Shard::has_outgrown_snapshot)
     });
     if !has_outgrown {
-        // The replica was removed, or has caught up by snapshot.
+        // No entries follow the snapshot, so any recorded replay cost is outdated: the replica was removed, or has caught up by
+        // snapshot.
         driver.reset_replay_cost(shard);
     }
     has_outgrown

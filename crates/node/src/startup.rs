@@ -1,21 +1,19 @@
-//! How a node comes to hold data: founding a cluster, joining one, and recovering what it held before.
+//! How a node gets its data: by bootstrapping a cluster, by joining one, or by recovering its data directory.
 //!
-//! Generic over the disk, so that the real node and the simulated one start alike.
+//! The code is generic over the disk, so that real and simulated nodes start in the same way.
 //!
-//! What holds:
-//! - [`found`] and [`join`] leave a log, so that one that is gone can be told from one that never was. The
-//!   node's identity, with its cluster, is stored after them; a start without it runs them again.
-//! - [`recover`] brings back a replica exactly if the log or a snapshot file knows of it and no
-//!   [`wal::Body::Forget`] does. A replica that was created and never filled comes back empty, with the
-//!   votes that it gave.
-//! - Of a shard a node has one replica at most: ids ascend, and one is created only after the one before was
-//!   removed. So where files or records of several are found, all but the last are leftovers.
-//! - Leftovers are removed only after all else was read and found good.
+//! Invariants:
+//! - [`found`] and [`join`] create a log, so that a lost log can be distinguished from one that never existed. The node's identity, with
+//!   its cluster id, is stored after them; a start without that identity runs them again.
+//! - [`recover`] restores a replica if and only if the log or a snapshot file mentions it and no [`wal::Body::Forget`] record removes it.
+//!   A replica that was created but never received a snapshot comes back empty, with the votes that it cast.
+//! - A node has at most one replica of a shard. Replica ids ascend, and a replica is created only after its predecessor was removed. So if
+//!   there are files or records of several replicas, all but the last are leftovers.
+//! - Leftovers are removed only after everything else has been read and validated.
 
 mod error;
 mod fit;
 mod found;
-mod load;
 mod recover;
 mod shards;
 mod stopped;
@@ -24,27 +22,23 @@ mod unclean;
 use std::path::{Path, PathBuf};
 
 pub use error::OpenError;
-pub(crate) use found::write_snapshot;
-pub use found::{empty_keyspace, found, join};
-pub(crate) use load::Loading;
-pub use load::{LoadError, SnapshotDecoder};
+pub use found::{found, join};
 pub use recover::{Progress, Recovered, RecoveredReplica, recover};
 pub use stopped::{StoppedNode, StoredReplica, read_snapshot};
-pub use unclean::UnsyncedMarker;
 
-/// Where a node's log and snapshots are.
+/// The directories of a node's log, snapshots and cold values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Dirs {
-    /// The folder of the log.
+    /// The directory of the log.
     pub log: PathBuf,
-    /// The folder of the snapshots.
+    /// The directory of the snapshots.
     pub snapshots: PathBuf,
     /// The directory of the value segments.
     pub values: PathBuf,
 }
 
 impl Dirs {
-    /// The usual places in a node's folder, as [`wal::DataDir`] has them.
+    /// The standard layout of a data directory, as in [`wal::DataDir`].
     pub fn of(data_dir: &Path) -> Dirs {
         Dirs {
             log: data_dir.join("log"),

@@ -1,5 +1,5 @@
-//! Carries out the actions of [`Control`]: keeps the identity, the proposal and the map on disk, bootstraps and joins,
-//! adopts settings, and maintains the [`ClusterView`]. What needs a socket or a thread goes to the driver as [`Io`].
+//! Executes the actions of [`Control`]: stores the identity, the bootstrap proposal and the cluster map, bootstraps and joins, adopts
+//! settings, and maintains the [`ClusterView`]. Work that needs a socket or a thread goes to the driver as [`Io`].
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Moment, NodeId, ShardId, lock};
-use meta::{ClusterMap, Task};
+use cluster_map::{ClusterMap, Task};
 use shard::{Effects, Ticket};
 use thiserror::Error;
 use tracing::{info, warn};
@@ -16,111 +16,116 @@ use wal::{DataDirError, Disk, Identity, KeptFile};
 
 use crate::control::history::Digest;
 use crate::control::holds::Holds;
-use crate::startup::{self, Dirs, OpenError, Recovered};
-use crate::{
-    Action, ClusterState, Control, ControlConfig, ControlInput, HostView, KnownSettings,
-    RestoreError, Restored, ShardOrder,
+use crate::control::{
+    Action, ClusterState, Control, ControlConfig, ControlInput, HostView, RestoreError, Restored,
+    ShardOrder,
 };
+use crate::settings::KnownSettings;
+use crate::startup::{self, Dirs, OpenError, Recovered};
+use crate::turn::Order;
 
 /// The longest time between two statuses.
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 
-/// The node cannot go on.
+/// An error that stops the node.
 #[derive(Debug, Error)]
 pub enum SupervisorError {
-    /// Its data directory cannot be read or written.
+    /// The data directory cannot be read or written.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// Its log or snapshots cannot be created.
+    /// The log or the snapshots cannot be created.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its stored proposal cannot be read.
+    /// The stored bootstrap proposal cannot be read.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// An earlier start has found that its data must not be served: [`Action::Bar`].
+    /// An earlier start has found that the node's data must not be served: [`Action::Bar`].
     #[error("{why}. An earlier start has recorded this in {}", path.display())]
     Barred {
         /// The reason, with the remedy.
         why: String,
-        /// The file that holds it.
+        /// The file that holds the reason.
         path: PathBuf,
     },
 }
 
-/// What the rest of the node knows of the cluster.
+/// The state of the cluster, as published to the rest of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
     /// The cluster that the node belongs to.
     pub id: Option<ClusterId>,
-    /// How the cluster is doing, as far as this node sees.
+    /// The cluster's health, as this node sees it.
     pub state: ClusterState,
-    /// Whether the node has caught up since its start: see [`Action::Ready`].
+    /// Whether the node has come to hold the replicas that the cluster needs of it. Once set, this stays set until the process ends.
     pub is_ready: bool,
-    /// See [`Control::is_caught_up`].
+    /// Whether the node is ready, and its voters have applied what they missed while it was down or cut off, and have built the search
+    /// indexes that their leaders have.
     pub is_caught_up: bool,
-    /// See [`Control::can_serve`].
+    /// Whether some shards have a quorum, and the node is ready and caught up if only those shards are considered.
     pub can_serve: bool,
-    /// See [`Control::slow_nodes`].
-    pub slow: meta::SlowNodes,
-    /// The cause, if this node is sick.
-    pub sick: Option<meta::Resource>,
-    /// Why the node has no cluster, or its shards wait.
+    /// The nodes whose CPU, disk or network is slow, possibly including this one.
+    pub slow: cluster_map::SlowNodes,
+    /// The slow resource, if this node is *sick*: too slow to serve.
+    pub sick: Option<cluster_map::Resource>,
+    /// Why the node has no cluster, or why its shards do not serve yet.
     pub forming: Option<String>,
-    /// How many voters the shard has that has the fewest.
+    /// The lowest number of voters of any shard.
     pub voters: usize,
     /// The number of nodes in the cluster map.
     pub members: usize,
-    /// The task of a resize that this node is to run, and to answer with [`ControlInput::TaskDone`].
+    /// The resize task that the driver must run, and answer with [`ControlInput::TaskDone`].
     pub resize_task: Option<Task>,
-    /// The keys that it takes, if it is a move.
+    /// The keys that `resize_task` migrates, if it moves slots to another shard.
     pub moving_keys: base::KeyFilter,
-    /// The slot map of the cluster map that has this task.
+    /// The owners of the slots, according to the cluster map from which `resize_task` comes.
     pub task_slots: base::SlotMap,
-    /// While there is a resize: the least data size at which a node evicts keys or refuses writes.
+    /// During a resize: the lowest data size at which a node evicts keys or refuses writes.
     pub data_limit_bytes: u64,
-    /// The driver is to measure the data, and to answer with [`ControlInput::Measured`].
+    /// Whether the driver must measure the data size of each slot and key prefix, and answer with [`ControlInput::Measured`]. Control
+    /// needs them to plan the move of a job-queue library's keys to one shard.
     pub wants_sizes: bool,
     /// The rules of key families.
-    pub rules: meta::Rules,
+    pub rules: cluster_map::Rules,
 }
 
 /// Work for the driver, which completes each before it asks for the next.
 pub enum Io {
-    /// Replaces the named file, and should not block a thread that serves. It may fail, so the driver may also go on without it if
-    /// the disk hangs. The writes of one file must keep their order.
+    /// Run this closure, which replaces the named file, on a thread that serves no clients. The write is best effort, so the driver may
+    /// stop waiting for it if the disk hangs. Writes of the same file must keep their order.
     Write(&'static str, Box<dyn FnOnce() + Send>),
     /// A write that the driver need not wait for.
     WriteBehind(Box<dyn FnOnce() + Send>),
-    /// [`Action::ProbeDisk`].
+    /// Make the log sync even if it is idle, to measure the disk's latency again.
     ProbeDisk,
     /// [`ClusterView::slow`] has changed.
-    SlowNodes(meta::SlowNodes),
+    SlowNodes(cluster_map::SlowNodes),
     /// Recover the replicas unless an earlier attempt has, and start the shards if [`Supervisor::prepare_start`] returns a map.
     StartShards,
-    /// [`KnownSettings::order_shards`].
+    /// The settings have changed: pass them to the shards with [`KnownSettings::order_shards`].
     OrderSettings,
-    /// [`Action::Shard`].
+    /// Deliver this order to the shard on this node.
     Order(ShardId, ShardOrder),
-    /// [`Action::Send`].
+    /// Send this encoded control message to the peer. Delivery is not guaranteed.
     Send(NodeId, Vec<u8>),
-    /// [`Action::SetCluster`].
+    /// Announce to the peers that this node belongs to this cluster.
     SetCluster(ClusterId),
-    /// [`Action::Dial`].
+    /// Keep dialling this member at this `host:port`.
     Dial(NodeId, String),
-    /// [`Action::Know`].
+    /// The map has recorded this start of the member, with the number (*mark*) that the start has left in its data directory. Refuse the
+    /// member if it runs on an older state of that directory.
     Know(NodeId, Incarnation, u64),
-    /// [`Action::Forget`].
+    /// Stop dialling this node, which is no longer a member.
     Forget(NodeId),
-    /// [`Action::AdminReply`].
+    /// Answer the admin command that has this ticket: with JSON, or with an error that begins with a code such as `ERR`.
     Reply(Ticket, Result<String, String>),
-    /// [`Action::Stop`].
+    /// Stop the node for this reason.
     Stop(String),
 }
 
 /// A shard's leader, its numbers of voters and of caught-up learners, and whether a script keeps it busy here.
 type ShardSummary = (Option<NodeId>, usize, usize, bool);
 
-/// See the module.
+/// Connects [`Control`] to the data directory and to the driver.
 pub struct Supervisor<D> {
     disk: Arc<D>,
     dir: PathBuf,
@@ -130,17 +135,18 @@ pub struct Supervisor<D> {
     settings: Arc<KnownSettings>,
     view: ClusterView,
     actions: VecDeque<Action>,
-    /// The rest of the action in progress.
+    /// The driver's remaining work for the action in progress.
     io: VecDeque<Io>,
     has_shards: bool,
-    /// Whether the replicas were found at a restart, and are yet to be compared with those of other nodes.
+    /// Whether the replicas were recovered at a restart, and have yet to be checked for being a restored old copy.
     may_be_copy: bool,
-    /// As stored.
+    /// The replicas that must not serve (forked or quarantined) and the paused consistency checks, as last stored in the file `holds`.
     holds: Holds,
-    /// The digest of the stored events, and whether the last write has failed. A write holds a clone.
+    /// The digest of the cluster's event history as last stored in the file `events`, and whether the last write has failed. A write in
+    /// progress holds a clone of the `Arc`, so the reference count shows whether there is one.
     stored_events: Arc<Mutex<(Digest, bool)>>,
     next_events: Duration,
-    /// As last passed to control.
+    /// The states of the connections to the configured hosts, as last passed to control.
     hosts: Vec<HostView>,
     summaries: Vec<ShardSummary>,
     next_status: Duration,
@@ -186,7 +192,7 @@ impl<D: Disk> Supervisor<D> {
             map,
         };
         let mut control = Control::new(config, restored, now)?;
-        // Without it, a replica that is known to have wrong data would serve again.
+        // Without this file, a replica that is known to have wrong data would serve again.
         let holds = match KeptFile::HOLDS.load(&*disk, &dir)? {
             Some(bytes) => {
                 Holds::decode(&bytes, now.monotonic).map_err(|error| DataDirError::Damaged {
@@ -215,7 +221,7 @@ impl<D: Disk> Supervisor<D> {
                 is_ready: false,
                 is_caught_up: false,
                 can_serve: false,
-                slow: meta::SlowNodes::new(),
+                slow: cluster_map::SlowNodes::new(),
                 sick: None,
                 forming: None,
                 voters: 0,
@@ -225,7 +231,7 @@ impl<D: Disk> Supervisor<D> {
                 task_slots: base::SlotMap::default(),
                 data_limit_bytes: u64::MAX,
                 wants_sizes: false,
-                rules: meta::Rules::default(),
+                rules: cluster_map::Rules::default(),
             },
             disk,
             dir,
@@ -246,17 +252,18 @@ impl<D: Disk> Supervisor<D> {
         })
     }
 
-    /// The state machine.
+    /// The control state machine.
     pub fn control(&self) -> &Control {
         &self.control
     }
 
-    /// See [`Control::compare_clocks`].
+    /// Computes the range of plausible wall clocks from this node's clock and `peers`, which holds a reading of each peer's clock and the
+    /// age of that reading. See [`Control::compare_clocks`].
     pub fn compare_clocks(
         &mut self,
         now: Moment,
         peers: Vec<(NodeId, (base::Timestamp, Duration))>,
-    ) -> crate::ClockLimits {
+    ) -> crate::control::ClockLimits {
         self.control.compare_clocks(now, peers)
     }
 
@@ -270,9 +277,11 @@ impl<D: Disk> Supervisor<D> {
         &self.view
     }
 
-    /// Restores the replicas' forks and quarantines, and returns the map with which the shards start. Without any map the number of
-    /// shards is unknown, and [`Io::StartShards`] comes again when another node has sent it. A sole voter waits likewise, until the
-    /// other nodes have reported that it is no old copy.
+    /// Reapplies the stored `Holds` to the recovered replicas, and returns the map with which the shards start.
+    ///
+    /// Returns `None` if the shards must wait; [`Io::StartShards`] then comes again later. Without any map, the number of shards is
+    /// unknown until another node sends one. And a node that is the sole voter of a shard waits until the other nodes have confirmed
+    /// that its data is not an old copy restored from a backup.
     pub fn prepare_start(&mut self, recovered: &mut Recovered<D>) -> Option<ClusterMap> {
         for replica in &mut recovered.replicas {
             let shard = &mut replica.shard;
@@ -300,8 +309,8 @@ impl<D: Disk> Supervisor<D> {
         self.has_shards.then_some(map)
     }
 
-    /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's summary has
-    /// changed. A status says nothing of shards without a replica here, so those do not count.
+    /// Whether a [`ControlInput::Status`] is due before this tick: each second, and when a shard's summary has changed. A status has no
+    /// data on shards without a replica here, so those do not count.
     pub fn is_status_due(&mut self, now: Duration, mut summaries: Vec<ShardSummary>) -> bool {
         for (shard, (leader, ..)) in (0..).map(ShardId).zip(&mut summaries) {
             *leader = leader.filter(|_| self.control.has_replica(shard));
@@ -320,7 +329,7 @@ impl<D: Disk> Supervisor<D> {
         {
             return &self.actions;
         }
-        // A slow disk must not delay a failover, which is when most events occur.
+        // Write the events in the background: most of them occur during a failover, which a slow disk must not delay.
         if matches!(input, ControlInput::ShareEvents)
             && now.monotonic >= self.next_events
             && Arc::strong_count(&self.stored_events) == 1
@@ -330,9 +339,9 @@ impl<D: Disk> Supervisor<D> {
             self.io.push_back(Io::WriteBehind(write));
         }
         let mut actions = Vec::new();
-        // Holds are stored before a status or an answer reports them.
+        // Store the `Holds` before a status or an admin reply reports them, so that a restart cannot undo what was reported.
         let reports = matches!(input, ControlInput::Status(_) | ControlInput::Admin { .. });
-        self.control.newest_settings = self.settings.get();
+        self.control.set_newest_settings(self.settings.get());
         self.control.handle(now, input, &mut actions);
         if reports {
             self.store_holds();
@@ -363,7 +372,7 @@ impl<D: Disk> Supervisor<D> {
         &self.actions
     }
 
-    /// The write that stores the history of events, if that may have changed. It waits for one in progress.
+    /// Returns a write that stores the event history, if that may have changed. The write waits for any earlier one.
     pub fn events_write(&self) -> Option<Box<dyn FnOnce() + Send>> {
         let known = self
             .stored_events
@@ -387,7 +396,7 @@ impl<D: Disk> Supervisor<D> {
     }
 
     fn store_holds(&mut self) {
-        let holds = self.holds.updated(&self.control);
+        let holds = self.control.updated_holds(&self.holds);
         if holds != self.holds {
             match KeptFile::HOLDS.store(&*self.disk, &self.dir, &holds.encode()) {
                 Ok(()) => {
@@ -422,12 +431,12 @@ impl<D: Disk> Supervisor<D> {
             Action::PersistFounding(bytes) => KeptFile::FOUNDING.store(&**disk, dir, &bytes)?,
             Action::Found { map } => {
                 startup::found(disk, &Dirs::of(dir), self.options, &map, self.identity.node)?;
-                self.belong(&map)?;
+                self.store_membership(&map)?;
                 info!(cluster_id = %map.cluster, shards = map.shards, "bootstrapped a cluster");
             }
             Action::Joined { map, .. } => {
                 startup::join(disk, &Dirs::of(dir), self.options)?;
-                self.belong(&map)?;
+                self.store_membership(&map)?;
                 info!(cluster_id = %map.cluster, shards = map.shards, "joined a cluster");
             }
             Action::KeepMap(map) => {
@@ -458,7 +467,9 @@ impl<D: Disk> Supervisor<D> {
                 })));
             }
             Action::Forming(reason) => {
-                if self.view.forming.as_deref().map(gist) != Some(gist(&reason)) {
+                if self.view.forming.as_deref().map(without_details)
+                    != Some(without_details(&reason))
+                {
                     info!(reason, "not serving data yet");
                 }
                 self.view.forming = Some(reason);
@@ -495,7 +506,7 @@ impl<D: Disk> Supervisor<D> {
     }
 
     /// The node belongs to the cluster once its identity is stored. The map goes first, so that a restart finds one.
-    fn belong(&mut self, map: &ClusterMap) -> Result<(), DataDirError> {
+    fn store_membership(&mut self, map: &ClusterMap) -> Result<(), DataDirError> {
         KeptFile::MAP.store(&*self.disk, &self.dir, &encoded(map))?;
         self.identity.cluster = Some(map.cluster);
         self.identity.store(&*self.disk, &self.dir)?;
@@ -524,14 +535,52 @@ fn encoded(map: &ClusterMap) -> Vec<u8> {
     bytes
 }
 
-/// A reason without what stands in brackets: how dialling goes changes many times a second.
-fn gist(reason: &str) -> String {
+/// Strips the parenthesized details from a reason, because the dial status in them changes many times a second.
+fn without_details(reason: &str) -> String {
     let mut depth = 0;
-    let outside = |letter: &char| {
-        depth += i32::from(*letter == '(');
+    let outside = |c: &char| {
+        depth += i32::from(*c == '(');
         let is_outside = depth == 0;
-        depth -= i32::from(*letter == ')');
+        depth -= i32::from(*c == ')');
         is_outside
     };
     reason.chars().filter(outside).collect()
+}
+
+impl From<ShardOrder> for Order {
+    fn from(order: ShardOrder) -> Order {
+        match order {
+            ShardOrder::Create { replica } => Order::Create { replica },
+            ShardOrder::Found { replica, meta } => Order::Found {
+                replica,
+                meta: *meta,
+            },
+            ShardOrder::Shards(shards) => Order::Shards(shards),
+            ShardOrder::Compare(replica, terms) => Order::Compare(replica, terms),
+            ShardOrder::Destroy { replica } => Order::Destroy { replica },
+            ShardOrder::AddLearner { replica, node } => {
+                Order::Members(shard::MemberChange::AddLearner { replica, node })
+            }
+            ShardOrder::Promote { replica } => {
+                Order::Members(shard::MemberChange::Promote { replica })
+            }
+            ShardOrder::Remove { replica, voters } => Order::Remove { replica, voters },
+            ShardOrder::Lead { to } => Order::Lead(to),
+            ShardOrder::Change { ticket, change } => Order::Change { ticket, change },
+            ShardOrder::Hint { leader } => Order::Hint { leader },
+            ShardOrder::Progress(term, commit) => Order::Progress(term, commit),
+            ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
+            ShardOrder::Placed(nodes) => Order::Placed(nodes),
+            ShardOrder::Slow(slow, unfit) => Order::Slow(slow, unfit),
+            ShardOrder::KeepLeading => Order::KeepLeading,
+            ShardOrder::Format(format) => Order::Format(format),
+            ShardOrder::OldMember(is_running) => Order::OldMember(is_running),
+            ShardOrder::Check(request) => Order::Check(request),
+            ShardOrder::Quarantine(replica) => Order::Quarantine(replica),
+            ShardOrder::Held(replica, index) => Order::Held(replica, index),
+            ShardOrder::Retire => Order::Retire,
+            ShardOrder::Reinstate(outranked) => Order::Reinstate(outranked),
+            ShardOrder::Recover(survivors) => Order::Recover(survivors),
+        }
+    }
 }

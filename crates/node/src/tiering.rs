@@ -1,17 +1,21 @@
 //! A node's values on disk (ADR 56): its segment files, and the two background tasks that fill and compact them.
 //!
+//! The *memory target* is the size down to which the data in memory is spilled. Each shard state reaches its segments through its own
+//! *store*, which also reports the state's memory.
+//!
 //! Invariants:
-//! - A segment is sealed and durable, with its name, before a snapshot that names it is visible. Other segments mean nothing
-//!   after a restart, which rebuilds their values from the log.
+//! - A segment is sealed (closed for appends) and durable, with its directory entry, before any snapshot that refers to it is visible. A
+//!   segment that no snapshot refers to is worthless after a restart, which rebuilds its values from the log.
 //! - A segment is deleted only when it has no handle, and no snapshot file or open reader names it.
-//! - After a failed sync nothing more is sealed, and the node stops.
-//! - Nothing spills before the cluster's format has [`Feature::Tiering`].
+//! - After a failed sync no segment is sealed, and the node stops.
+//! - No value spills before the cluster's format has [`Feature::Tiering`].
 
 mod adoption;
 mod catch_up;
 mod compactor;
 mod file;
 mod io;
+mod keyspaces;
 mod scrubber;
 mod spiller;
 mod store;
@@ -32,27 +36,28 @@ pub use compactor::Compactor;
 use file::File;
 use io::Io;
 pub use io::{Access, Hook, OPEN_FILES};
+pub use keyspaces::Keyspaces;
 pub use spiller::Spiller;
 use store::ReplicaStore;
 
-/// A segment takes this fraction of the available space, within these sizes.
+/// The size of a segment is the available space divided by this, clamped to `SEGMENT_BYTES`.
 const SEGMENTS: u64 = 64;
 const SEGMENT_BYTES: [u64; 2] = [1 << 10, 64 << 20];
-/// Less data than this does not make segments smaller.
+/// Segments are sized as if there were at least this much data.
 const SMALL_DATA_BYTES: u64 = 128 << 20;
-/// Spills leave this fraction of the available space to compaction and its copies.
+/// The available space divided by this is reserved for the copies that compaction makes. Spills do not use it.
 const COMPACTION_DIVISOR: u64 = 8;
-/// The log keeps a quarter of the disk, and at most this much.
+/// A quarter of the disk is reserved for the log, but at most this much.
 const LOG_RESERVE_BYTES: u64 = 1 << 30;
 
-/// How a node uses its disk for values. The default is not at all.
+/// The configuration of tiering. By default it is off.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The most that segments take; `None` turns tiering off.
+    /// The most disk space that segments may take; `None` turns tiering off.
     pub disk_limit_bytes: Option<u64>,
-    /// See [`shard::Recovery::skip_damaged_writes`].
+    /// Whether a logged write that needs a damaged value just fails in the replay at startup, instead of keeping the node from starting.
     pub skips_damaged_writes: bool,
-    /// Smaller values stay in memory.
+    /// The smallest value that may spill to disk.
     pub min_bytes: usize,
     /// Whether everything spills as soon as possible, for tests.
     pub is_cold: bool,
@@ -60,7 +65,7 @@ pub struct Settings {
     pub memory_bytes: usize,
     /// The memory limit of the process; 0 for none.
     pub process_bytes: usize,
-    /// Drawn at each start. The ids of segments follow from it.
+    /// The seed for segment ids, which must differ at each start.
     pub seed: u64,
     /// Wraps each read and write of a segment.
     pub hook: Hook,
@@ -88,7 +93,7 @@ pub struct Stats {
     pub disk_limit_bytes: Option<u64>,
     /// The size of all segments.
     pub disk_bytes: u64,
-    /// The part of it that holds current values.
+    /// The part of `disk_bytes` that holds current values.
     pub live_bytes: u64,
     /// The number of segments.
     pub segments: usize,
@@ -100,7 +105,7 @@ pub struct Stats {
     pub loads: u64,
     /// All disk reads, including those of compaction, scrubbing and transfers.
     pub reads: u64,
-    /// Their size.
+    /// The total size of those reads.
     pub read_bytes: u64,
     /// The bytes that were moved from memory to disk.
     pub spilled_bytes: u64,
@@ -108,7 +113,7 @@ pub struct Stats {
     pub compacted_bytes: u64,
     /// The reads that failed, or found a wrong checksum.
     pub damaged: u64,
-    /// Whether values should spill, and there is no space for them.
+    /// Whether values need to spill but the disk has no space for them.
     pub is_full: bool,
 }
 
@@ -116,29 +121,30 @@ pub struct Stats {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Garbage {
     pub(crate) bytes: u64,
-    /// Space is short, tiering is off, or one of them is damaged.
+    /// Whether space is short, tiering is off, or one of the segments is damaged.
     pub(crate) is_urgent: bool,
 }
 
-/// See the module.
+/// The segment files of a node, and the memory and disk budgets that all its replicas share.
 pub struct Tiering<D: Disk> {
     io: Arc<Io<D>>,
     settings: Settings,
     /// Never locked during I/O.
     files: Mutex<BTreeMap<SegmentId, Arc<File<D>>>>,
-    /// Keeps the deletion and the adoption of one id apart.
+    /// Serializes the deletion of segments with the adoption of received ones, which may have the same id.
     naming: Mutex<()>,
-    /// Shared by the background tasks from when they take values out of a keyspace until they have written them.
+    /// The background tasks hold a read lock from taking values out of a keyspace until they have written them to a segment.
+    /// `condemn_all` takes the write lock to wait for those writes.
     moving: RwLock<()>,
     stores: Mutex<Vec<Weak<ReplicaStore<D>>>>,
     random: Mutex<Rng>,
-    /// The counters that no live store holds.
+    /// The counters that are not kept in a live `ReplicaStore`, including those of dropped stores.
     totals: Mutex<Stats>,
     has_format: AtomicBool,
-    /// Whether the next snapshots will free segments, and whether they are being written.
+    /// Whether the next snapshots will free segments.
     has_garbage: AtomicBool,
     is_snapshotting: AtomicBool,
-    /// A segment could not be deleted.
+    /// Whether deleting a segment has failed.
     has_undeleted: AtomicBool,
     /// The memory that the stores have last reported.
     used_bytes: AtomicUsize,
@@ -147,21 +153,22 @@ pub struct Tiering<D: Disk> {
     ceiling_bytes: AtomicUsize,
     /// The disk limit, or less on a small disk.
     capacity_bytes: AtomicU64,
-    /// What compaction has written, less the segments that were deleted since.
+    /// The bytes that compaction has written, minus those of the segments that were deleted since.
     copied_bytes: AtomicU64,
-    /// See [`Tiering::set_replaced_bytes`].
+    /// The size of the segments that are expected to be deleted, and so do not count against the disk limit: those of replicas that a
+    /// received snapshot is replacing, or at startup those that no snapshot refers to.
     replaced_bytes: AtomicU64,
-    /// See [`Tiering::set_untiered_bytes`].
+    /// The part of `used_bytes` that belongs to shard states without a store, which do not report their memory themselves.
     untiered_bytes: AtomicUsize,
-    /// As of the last load.
+    /// The `maxmemory` setting as of the last snapshot load.
     maxmemory: AtomicUsize,
-    /// The idle [`Spiller`] wants to be woken beyond this much memory.
+    /// The memory use above which the idle [`Spiller`] must be woken.
     wake_bytes: AtomicUsize,
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
 
 impl<D: Disk> Tiering<D> {
-    /// One without segments. The directory is made with the first.
+    /// Creates an instance without segments. The directory is created with the first segment.
     pub fn new(disk: Arc<D>, dir: &Path, settings: Settings) -> Arc<Tiering<D>> {
         let tiering = Tiering {
             io: Arc::new(Io::new(disk, dir, settings.hook.clone())),
@@ -196,18 +203,18 @@ impl<D: Disk> Tiering<D> {
         self.settings.disk_limit_bytes.is_some()
     }
 
-    /// See [`Settings::disk_limit_bytes`].
+    /// The most disk space that segments may take; `None` if tiering is off.
     pub fn disk_limit_bytes(&self) -> Option<u64> {
         self.settings.disk_limit_bytes
     }
 
-    /// The cluster has at least this format.
+    /// Records that the cluster has at least this format.
     pub fn note_format(&self, format: Format) {
         self.has_format
             .fetch_or(format.has(Feature::Tiering), Relaxed);
     }
 
-    /// Whether a snapshot is being written. Spills wait for the space that it may free.
+    /// Records whether a snapshot is being written. Spills wait for the space that it may free.
     pub fn note_snapshotting(&self, is_snapshotting: bool) {
         self.is_snapshotting.store(is_snapshotting, Relaxed);
     }
@@ -228,7 +235,7 @@ impl<D: Disk> Tiering<D> {
     /// The store with which to load a snapshot that names these segments, if it needs one.
     ///
     /// # Errors
-    /// Those of [`Tiering::segment`].
+    /// A segment is missing, or has the wrong length.
     pub fn store_for(
         self: &Arc<Self>,
         shard: ShardId,
@@ -244,14 +251,14 @@ impl<D: Disk> Tiering<D> {
     /// A handle that keeps a sealed segment from being deleted.
     ///
     /// # Errors
-    /// The file is missing, or has another length.
+    /// The file is missing, or has the wrong length.
     pub fn segment(&self, named: SegmentRef) -> Result<Arc<Segment>> {
         let file = self.file(named.id)?;
         file.confirm(named)?;
         Ok(Segment::new(named.id, file, &Arc::default()))
     }
 
-    /// Handles for a reader of the shard's snapshot. Damage that it meets counts for the replica, which is then repaired.
+    /// Segment handles for a reader of the shard's snapshot. Damage that the reader finds counts for the replica, which is then repaired.
     pub(crate) fn segments_of(&self, shard: ShardId, named: &[SegmentRef]) -> Result<Segments> {
         let store = self.stores().into_iter().rfind(|it| it.shard == shard);
         let counters = store.map_or_else(Arc::default, |it| Arc::clone(it.counters()));
@@ -259,15 +266,15 @@ impl<D: Disk> Tiering<D> {
         named.iter().map(open).collect()
     }
 
-    /// Has the intact values of a damaged segment moved elsewhere, and then a snapshot taken.
+    /// Marks a segment as damaged, so that compaction moves its intact values elsewhere and a new snapshot releases it.
     pub fn retire(&self, id: SegmentId) {
         if let Some(file) = lock(&self.files).get(&id) {
             file.is_damaged.store(true, Relaxed);
         }
     }
 
-    /// *Condemns* all segments: they get no more values, and their live ones are moved elsewhere. No other segment will ever hold
-    /// a value that is deleted by now.
+    /// *Condemns* all segments, so that deleted data can be erased: they get no more values, and compaction moves their live values to
+    /// new segments. A value that has been deleted by now therefore never reaches a new segment.
     pub(crate) fn condemn_all(&self) {
         let _moving = self.moving.write();
         for file in lock(&self.files).values() {
@@ -275,16 +282,17 @@ impl<D: Disk> Tiering<D> {
         }
     }
 
-    /// Deletes the condemned segments that nothing names. Returns the shards whose snapshot files name the others.
+    /// Deletes the unreferenced condemned segments. Returns the shards whose snapshot files name the remaining ones.
     ///
     /// # Errors
-    /// Something else holds one. The number is the size of their live values.
+    /// A condemned segment is still held by something other than a snapshot file. The error is the size of the live values in condemned
+    /// segments.
     pub(crate) fn collect_condemned(
         &self,
         snapshots: &Snapshots<D>,
     ) -> std::result::Result<BTreeSet<ShardId>, u64> {
         self.collect(snapshots);
-        // Another thread may be deleting some.
+        // Wait for another thread that may be deleting segments.
         let _naming = lock(&self.naming);
         let (files, pinned) = (lock(&self.files), snapshots.pinned_segments());
         let condemned = files.iter().filter(|it| it.1.is_condemned.load(Relaxed));
@@ -301,7 +309,7 @@ impl<D: Disk> Tiering<D> {
             })
     }
 
-    /// It does no I/O.
+    /// The current statistics, computed without I/O.
     pub fn stats(&self) -> Stats {
         let stores = self.stores();
         let mut stats = *lock(&self.totals);
@@ -341,14 +349,18 @@ impl<D: Disk> Tiering<D> {
         is_due
     }
 
-    /// Sets the memory target for a node whose shards do not run yet, and the ceiling.
+    /// Sets `maxmemory` while data is being loaded. It determines the memory target for spilling, and the ceiling at which loading
+    /// fails.
     pub fn set_maxmemory(&self, maxmemory: usize) {
         self.maxmemory.store(maxmemory, Relaxed);
         let process_bytes = self.settings.process_bytes;
-        self.set_target(crate::spill_target_bytes(maxmemory, process_bytes));
-        let limits = [0, maxmemory].map(|it| crate::data_limit_bytes(it, process_bytes));
+        self.set_target(crate::memory::tiers::spill_target_bytes(
+            maxmemory,
+            process_bytes,
+        ));
+        let limits = [0, maxmemory].map(|it| crate::memory::data_limit_bytes(it, process_bytes));
         let ceiling = limits[0].and(limits[0].max(limits[1]));
-        // Beyond what scripts may take, and short of what kills the process.
+        // The ceiling is above what scripts may allocate, and below the limit at which the process is killed.
         let ceiling = ceiling.map_or(usize::MAX, |it| it.midpoint(process_bytes));
         self.ceiling_bytes.store(ceiling, Relaxed);
     }
@@ -357,7 +369,7 @@ impl<D: Disk> Tiering<D> {
         (self.target_bytes).store(bytes.min(self.settings.memory_bytes), Relaxed);
     }
 
-    /// The memory beyond the target, once that is more than the [`Spiller`] usually lags.
+    /// The memory above the target, or 0 while that is within the [`Spiller`]'s usual lag.
     pub(crate) fn excess_bytes(&self) -> usize {
         let target = self.target_bytes.load(Relaxed);
         let excess = self.used_bytes.load(Relaxed).saturating_sub(target);
@@ -377,7 +389,7 @@ impl<D: Disk> Tiering<D> {
         }
     }
 
-    /// Checks that the recovered data fits the limits, so that the node will not evict keys for a change of its configuration.
+    /// Checks that the recovered data fits the limits, so that a change of the node's configuration does not make it evict keys.
     pub(crate) fn check_fit(&self, maxmemory: usize) -> Result<()> {
         let (limit, excess) = self.beyond_limit(maxmemory);
         let unspilled = if self.spill_room_bytes() == 0 {
@@ -393,11 +405,11 @@ impl<D: Disk> Tiering<D> {
         }
     }
 
-    /// The limit on data in memory, and by how much it is clearly exceeded.
+    /// The limit on data in memory, and by how much the data exceeds that limit plus a margin.
     fn beyond_limit(&self, maxmemory: usize) -> (usize, u64) {
-        let limit =
-            crate::data_limit_bytes(maxmemory, self.settings.process_bytes).unwrap_or(usize::MAX);
-        // A node at its limit is a little above it at times.
+        let limit = crate::memory::data_limit_bytes(maxmemory, self.settings.process_bytes)
+            .unwrap_or(usize::MAX);
+        // Allow a margin, since a node at its limit is sometimes slightly above it.
         let allowed = limit.saturating_add(limit / 8 + (1 << 20));
         let excess = self.used_bytes.load(Relaxed).saturating_sub(allowed) as u64;
         (limit, excess)
@@ -447,11 +459,11 @@ impl<D: Disk> Tiering<D> {
         self.io.disk_bytes.load(Relaxed)
     }
 
-    /// For the budgets of the leaders.
-    pub(crate) fn report(&self, memory: &crate::NodeMemory, is_full: bool) {
+    /// Publishes the state of the disk, from which the leaders compute their budgets.
+    pub(crate) fn report(&self, memory: &crate::memory::NodeMemory, is_full: bool) {
         lock(&self.totals).is_full = is_full;
         if let Some(limit_bytes) = self.disk_limit_bytes() {
-            memory.note_disk(meta::TierDisk {
+            memory.note_disk(cluster_map::TierDisk {
                 limit_bytes,
                 used_bytes: self.disk_bytes(),
                 is_full,
@@ -460,7 +472,7 @@ impl<D: Disk> Tiering<D> {
     }
 
     fn segment_bytes(&self) -> u64 {
-        // Compaction copies whole segments, so one must also be a small part of the data.
+        // Compaction copies whole segments, so a segment must be small relative to the data too, not only to the capacity.
         let space = (2 * self.disk_bytes()).max(SMALL_DATA_BYTES);
         (space.min(self.capacity_bytes.load(Relaxed)) / SEGMENTS)
             .clamp(SEGMENT_BYTES[0], SEGMENT_BYTES[1])
@@ -476,7 +488,7 @@ impl<D: Disk> Tiering<D> {
         self.capacity_bytes.load(Relaxed) / COMPACTION_DIVISOR / 2
     }
 
-    /// The copies of one pass do not count, or writes would wait until it ends.
+    /// The disk space left for spills. The copies of one compaction pass do not count, or writes would wait until the pass ends.
     fn spill_room_bytes(&self) -> u64 {
         let copied = self.copied_bytes.load(Relaxed).min(self.pass_bytes());
         (self.spill_limit_bytes() + copied).saturating_sub(self.disk_bytes())
@@ -486,7 +498,7 @@ impl<D: Disk> Tiering<D> {
         self.spill_room_bytes() <= self.capacity_bytes.load(Relaxed) / 16
     }
 
-    /// Leaves space on the disk for the log and the next snapshots. Returns how much compaction may write.
+    /// Recomputes the capacity, leaving space for the log and the next snapshots. Returns how much compaction may write.
     pub(crate) fn measure_disk(&self) -> u64 {
         let (free, used) = (self.free_bytes(), self.disk_bytes());
         let total = free.saturating_add(used);
@@ -500,7 +512,7 @@ impl<D: Disk> Tiering<D> {
             .disk_limit_bytes()
             .map_or(0, |it| it.saturating_add(replaced));
         (self.capacity_bytes).store(limit.min(total.saturating_sub(reserve)), Relaxed);
-        // Above a limit that was lowered, only compaction leads back under it.
+        // If the limit was lowered below the usage, compaction must still be able to write, since only it reduces the usage.
         limit
             .checked_sub(used)
             .unwrap_or(SEGMENT_BYTES[1])
@@ -540,7 +552,8 @@ impl<D: Disk> Tiering<D> {
                 continue;
             };
             let is_provisional = path == file::provisional_path(dir, id);
-            // With tiering off they stay until the start succeeds: they show that the data may not fit.
+            // Provisional files belong to no snapshot, and are normally deleted here. With tiering off, keep them until the start
+            // succeeds, because they show that the data has needed the disk and may not fit into memory.
             if path == segment_path(dir, id) || is_provisional && !self.is_on() {
                 let bytes = disk.open_to_read(&path)?.length()?;
                 self.io.disk_bytes.fetch_add(bytes, Relaxed);
@@ -550,7 +563,8 @@ impl<D: Disk> Tiering<D> {
             }
         }
         if !names.is_empty() {
-            // A process that was killed may have left names that a power cut can still undo.
+            // Sync the directory: a killed process may have created or renamed files without doing so, and a power failure could still
+            // undo that.
             disk.sync_dir(dir)?;
         }
         let has_segments = names.iter().any(|name| name.ends_with(".val"));
@@ -558,12 +572,12 @@ impl<D: Disk> Tiering<D> {
         Ok(has_segments)
     }
 
-    /// Deletes the segments that nothing names, and returns those that only a snapshot file does.
+    /// Deletes the segments that nothing references. Returns, per shard, the segments that only its snapshot file still references.
     pub fn collect(&self, snapshots: &Snapshots<D>) -> BTreeMap<ShardId, Garbage> {
         let _naming = lock(&self.naming);
         let (mut garbage, mut unused) = (BTreeMap::<_, Garbage>::new(), Vec::new());
         let mut files = lock(&self.files);
-        // In this order: the writer of a snapshot drops its handles only after its file has pinned them.
+        // Check the handles before the pins: the writer of a snapshot drops its handles only after its file has pinned the segments.
         let idle = files
             .iter_mut()
             .filter_map(|(id, file)| Arc::get_mut(file).map(|_| *id));
@@ -593,7 +607,7 @@ impl<D: Disk> Tiering<D> {
                 warn!(%error, "cannot delete a value segment; the next start does it");
                 self.has_undeleted.store(true, Relaxed);
             }
-            // Only this subtracts, under `naming`.
+            // This cannot underflow: no other code subtracts, and `naming` is locked.
             self.copied_bytes.fetch_sub(freed, Relaxed);
         }
         garbage

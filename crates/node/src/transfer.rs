@@ -1,25 +1,21 @@
-//! Snapshots on their way: made here, sent to those who ask, received from others.
+//! Snapshot transfer between nodes.
 //!
-//! A leader whose follower lacks entries that are gone offers it a snapshot, by Raft's own message. The
-//! follower then fetches it, piece by piece: it asks ([`Fetch`]) for bytes at an offset, the other
-//! answers ([`Chunk`]). Asking twice does no harm, a lost piece is asked for again, and what was
-//! received stays when a connection breaks.
+//! If a follower lacks entries that the leader has purged, the leader offers it a snapshot in a Raft message. The follower then pulls it
+//! in pieces: it requests the bytes at an offset ([`Fetch`]), and the sender answers ([`Chunk`]). Requests are idempotent, a lost piece is
+//! requested again, and received bytes are kept when a connection breaks.
 //!
-//! What holds:
-//! - Nothing half-received is visible: the file has a temporary name until its length and checksum are
-//!   those that the sender told, it is on disk, and a keyspace was made of it.
-//! - A snapshot is loaded only after the replica has dropped its old state, which is reloaded if that fails.
-//! - The value segments that a snapshot names travel with it, and are verified and durable before it is.
-//! - The pieces of two files are never mixed: each piece tells length and checksum of its file, and when
-//!   they change, receiving begins anew.
-//! - No more than a window is asked for at once, and on a slow link less, so that heartbeats do not wait behind
-//!   a snapshot there.
-//! - What a peer says allocates no more than a piece.
+//! Invariants:
+//! - A partial snapshot is never visible. The file has a temporary name until its length and checksum match the sender's, it is durable,
+//!   and it has been loaded into a keyspace.
+//! - A snapshot is loaded only after the replica has dropped its old state, which is reloaded if the load fails.
+//! - The value segments that a snapshot names are sent with it, and are verified and durable before the snapshot is.
+//! - Pieces of two files are never mixed: each piece carries the length and checksum of its file, and the transfer restarts if they
+//!   change.
+//! - At most one window of bytes is in flight, and less on a slow link, so that heartbeats do not queue behind a snapshot.
+//! - A peer's message never causes an allocation larger than one piece.
 //!
-//! It leaves out: when a snapshot is to be made or offered, the markers in the log, how messages
-//! travel.
+//! Other modules decide when a snapshot is taken or offered, record it in the log, and carry the messages.
 
-mod making;
 mod message;
 mod receiver;
 mod reload;
@@ -31,47 +27,35 @@ use std::time::Duration;
 
 use base::NodeId;
 
-pub use crate::startup::LoadError;
-pub use making::{Making, Step};
+use crate::memory::SNAPSHOTS_RECEIVED_AT_ONCE;
 pub use message::{Chunk, Content, Fetch, MessageError};
-pub use receiver::{Received, Receiver, TransferError, Wanted};
-pub use reload::Unloaded;
+pub use receiver::{Received, Receiver, TransferError};
 pub use sender::Sender;
-pub(crate) use task::read_entries;
-pub use task::{InitialSnapshot, Input, Transfers};
+pub use task::Transfers;
 
-/// The size of the segments that a snapshot names. A leader counts them when it weighs keeping its log against sending the snapshot.
-pub(crate) fn segment_bytes<D: wal::Disk>(
-    snapshots: &wal::Snapshots<D>,
-    id: wal::SnapshotId,
-) -> u64 {
-    let reader = snapshots.read(id);
-    reader.map_or(0, |it| it.segments().iter().map(|it| it.bytes).sum())
-}
-
-/// How snapshots travel.
+/// The limits and timeouts of snapshot transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// How many bytes one piece has; at most [`Settings::CHUNK_BYTES_MAX`].
+    /// The size of one piece; at most [`Settings::CHUNK_BYTES_MAX`].
     pub chunk_bytes: u32,
-    /// How many pieces of that size may be asked for and not yet be there. On a slow link both are less.
+    /// The most pieces in flight. On a slow link, both the pieces and the window shrink.
     pub window: usize,
-    /// How many snapshots are received at once; others wait.
+    /// The most snapshots that are received at once. Further ones wait.
     pub receiving: usize,
-    /// How many are sent at once; who asks for another is told to wait.
+    /// The most snapshots that are sent at once. Further requests are answered with [`Content::Busy`].
     pub sending: usize,
-    /// So many bytes are sent in a second at most, to all together; 0 sets no limit.
+    /// The limit on the rate of sending, over all transfers; 0 for none.
     pub bytes_per_second: u64,
-    /// A piece that did not come for so long is asked for again.
+    /// The timeout after which a piece is requested again.
     pub patience: Duration,
-    /// With nothing new for so long, receiving is given up; the leader will offer a snapshot again.
+    /// The time without progress after which a transfer fails. The leader then offers a snapshot again.
     pub give_up: Duration,
-    /// A file that nobody asked for, for so long, is closed.
+    /// The time without requests after which the sender closes a file.
     pub idle: Duration,
 }
 
 impl Settings {
-    /// No piece is larger, whoever asks.
+    /// The largest piece that a sender returns, whatever size is requested.
     pub const CHUNK_BYTES_MAX: u32 = 64 << 10;
 }
 
@@ -80,7 +64,7 @@ impl Default for Settings {
         Settings {
             chunk_bytes: Settings::CHUNK_BYTES_MAX,
             window: 128,
-            receiving: 2,
+            receiving: SNAPSHOTS_RECEIVED_AT_ONCE,
             sending: 4,
             bytes_per_second: 0,
             patience: Duration::from_secs(1),
@@ -93,11 +77,11 @@ impl Default for Settings {
 /// A message to another node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Letter {
-    /// To whom.
+    /// The receiving node.
     pub to: NodeId,
-    /// Which kind of item of a payload it is.
+    /// The type of the message in `body`.
     pub kind: Kind,
-    /// The item's body.
+    /// The encoded message.
     pub body: Vec<u8>,
 }
 

@@ -1,22 +1,24 @@
-//! Decides when a node reports to its peers that it is stalled by work, and has not failed. See ADR 24.
+//! Decides when a node tells its peers that it is only stalled by heavy work, so that they do not take it for failed. See ADR 24.
 //!
-//! A core that waits for a disk is not excused, and no core is for long.
+//! A *core* is a worker thread. A stall is not reported if the core waits for a disk or the stall lasts very long, because a failover is
+//! better then.
 
 use std::time::Duration;
 
 /// A core that is stalled for longer counts as failed.
 const STALL_MAX: Duration = Duration::from_secs(10);
-/// A blocked core may wait for the lock of a working one, but not if it was stalled so much earlier.
+/// A blocked core is assumed to wait for a lock that a working core holds. But if it stalled more than this much earlier than any
+/// working core, it is assumed to wait for the disk.
 const BLOCKED_MAX: Duration = Duration::from_secs(1);
 
-/// What a core has done since the last heartbeat.
+/// The activity of a core since the last heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CoreState {
-    /// It has taken new work.
+    /// The core has started new work.
     Responsive,
-    /// It is still computing, or waiting for a processor.
+    /// The core is still computing, or waiting for a processor.
     Working,
-    /// It waits for I/O or a lock.
+    /// The core waits for I/O or a lock.
     Blocked,
 }
 

@@ -1,55 +1,55 @@
-//! What nodes say to each other: payloads, and the items in them.
+//! The messages between nodes. A payload is a batch of items.
 //!
 //! # Layout of a payload
-//! One byte of version, then items to the end, each:
+//! A version byte, then items up to the end, each:
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! | --- | --- |
-//! | 1 | its kind |
-//! | 4 | the length of its body |
-//! | | its body |
+//! | 1 | the kind |
+//! | 4 | the length of the body |
+//! | | the body |
 //!
 //! | kind | body |
 //! | --- | --- |
-//! | 1 Raft | shard u32, a message as [`shard::Effects::messages`] has it |
+//! | 1 Raft | shard u32, a message from [`shard::Effects::messages`] |
 //! | 2 forward | shard u32, id u64, term u64, commands as [`shard::Commands::encode`] writes them |
 //! | 3 forwarded | shard u32, id u64, an [outcome](Outcome) |
-//! | 4 control | what `Control` says to its like |
-//! | 5 fetch, 6 chunk | what the transfer of snapshots says to its like |
+//! | 4 control | a message between the `Control`s of two nodes |
+//! | 5 fetch, 6 chunk | a request and a response of a snapshot transfer |
 //! | 7 working | shard u32 |
-//! | 8 question, 9 answer | what those who serve clients ask each other |
-//! | 10 notices | for nodes without a replica: the messages of scripts; in format 1, keyspace events too |
-//! | 11 waiting | shard u32, id u64, what becomes of a command that [waits](WaitNews) |
-//! | 12 forward again | as a forward: a command that has waited at another leader, and is to wait here |
-//! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome; format 3 |
-//! | 14 inquiry | shard u32, id u64, an [`Inquiry`]; format 4 |
-//! | 15 stalled | shard u32, 1 if the sender leads it or 0; format 4 |
-//! | 16 hot keys | shard u32, then for each key its database (1 byte), its length (varint) and its bytes; format 4 |
-//! | 20 feed | shard u32, a [message](Feed) about the shard's events; format 2 |
-//! | 24 capture | a request or reply about the snapshots of a backup; format 2 |
+//! | 8 question, 9 answer | a call between the front ends of two nodes, and its response |
+//! | 10 | reserved: events in formats 1 and 2 |
+//! | 11 waiting | shard u32, id u64, a [message](WaitUpdate) about a blocking command |
+//! | 12 forward again | as a forward: a blocking command that was queued at a leader before |
+//! | 13 piece | shard u32, id u64, a [`Piece`] of an outcome |
+//! | 14 inquiry | shard u32, id u64, an [`Inquiry`] |
+//! | 15 stalled | shard u32, 1 if the sender leads it or 0 |
+//! | 16 hot keys | shard u32, then for each key its database (1 byte), its length (varint) and its bytes |
+//! | 20 feed | shard u32, a [message](Feed) about the shard's events |
+//! | 24 capture | a request or reply about the snapshots of a backup |
 //!
-//! Numbers are little-endian. A kind that is not known is passed over: it is of a later minor version.
-//! A payload of another version is refused as a whole.
+//! Numbers are little-endian. An item of an unknown kind is skipped, because it belongs to a later minor version. A payload of another
+//! version is refused as a whole.
 //!
-//! The body of an item is checked where it is used; here it is only found.
+//! [`items`] only splits a payload. The consumer of an item validates its body.
 
 mod feed;
+mod from_peer;
 mod inquiry;
 mod outbox;
 pub(crate) mod outcome;
-mod wait_news;
+mod wait_update;
 
 use base::{Db, NodeId, ShardId, varint};
 use thiserror::Error;
 
-pub use feed::{Feed, Heard, Topics};
+pub use feed::{EventRef, Feed, Topics};
+pub use from_peer::FromPeer;
 pub use inquiry::Inquiry;
-pub use outbox::{Outbox, Parcel};
+pub use outbox::{Envelope, Outbox};
 pub(crate) use outcome::Pieces;
 pub use outcome::{Outcome, Piece};
-pub use wait_news::WaitNews;
-
-use crate::turn::FromPeer;
+pub use wait_update::WaitUpdate;
 
 /// The version that this program writes.
 pub const VERSION: u8 = 1;
@@ -64,57 +64,55 @@ pub enum Kind {
     Raft = 1,
     /// Commands for the leader of a shard.
     Forward = 2,
-    /// What became of them.
+    /// The outcome of forwarded commands.
     Forwarded = 3,
-    /// Between the controls of two nodes.
+    /// A message between the `Control`s of two nodes.
     Control = 4,
-    /// A piece of a snapshot is asked for.
+    /// A request for a chunk of a snapshot.
     Fetch = 5,
-    /// A piece of a snapshot.
+    /// A chunk of a snapshot.
     Chunk = 6,
-    /// What was forwarded will take long.
+    /// A keep-alive for forwarded requests that take long.
     Working = 7,
-    /// For whoever serves the clients of another node.
+    /// A call to the front end of another node.
     Question = 8,
-    /// What that says.
+    /// The response to such a call.
     Answer = 9,
-    /// What keys of a shard went through.
-    Notices = 10,
-    /// Of a command that waits for a key.
+    /// A message about a blocking command.
     Waiting = 11,
-    /// A command that waited for a key at another leader.
+    /// A blocking command that was queued at a leader before.
     ForwardAgain = 12,
     /// A part of a large outcome.
     Piece = 13,
-    /// About the outcome of a forwarded write.
+    /// A question about the outcome of a forwarded write, or its answer.
     Inquiry = 14,
-    /// A long step delays the sender's messages.
+    /// The sender is alive, but slow work delays its messages.
     Stalled = 15,
     /// A sample of the keys that a leader reads.
     HotKeys = 16,
-    /// About the events of a shard.
+    /// A message about the events of a shard.
     Feed = 20,
-    /// About the snapshots of a backup.
+    /// A request or reply about the snapshots of a backup.
     Capture = 24,
 }
 
-/// Version, kind and length are left out of a body; before a forward's commands stand this many bytes.
+/// The sizes of the shard number and of the request id at the start of a body.
 const SHARD_BYTES: usize = 4;
 const ID_BYTES: usize = 8;
 
-/// Why bytes are not a payload. The peer that sent them has another version or a bug.
+/// Why a payload cannot be decoded. Its sender has another version or a bug.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
-    /// They end inside an item.
+    /// The payload ends inside an item.
     #[error("truncated payload")]
     Truncated,
     /// A version that this program does not read.
     #[error("the payload has version {0}, this node reads version {VERSION}; upgrade this node")]
     Version(u8),
-    /// The commands of a forward are none.
+    /// The forwarded commands cannot be decoded.
     #[error("the forwarded commands are damaged: {0}")]
     Commands(#[from] shard::CommandsError),
-    /// What is said of a command that waits cannot be read.
+    /// A message about a blocking command cannot be decoded.
     #[error("malformed message about a blocked command")]
     Waiting,
     /// An inquiry cannot be read.
@@ -123,7 +121,7 @@ pub enum WireError {
     /// A message about events cannot be read.
     #[error("malformed message about events")]
     Feed,
-    /// The outcome of a forward is none.
+    /// The outcome of forwarded commands cannot be decoded.
     #[error("the outcome of forwarded commands is damaged: {0}")]
     Outcome(#[from] outcome::OutcomeError),
 }
@@ -133,107 +131,105 @@ pub enum WireError {
 pub enum Item<'p> {
     /// A message between two replicas.
     Raft {
-        /// Of this shard.
+        /// The shard of both replicas.
         shard: ShardId,
         /// For [`shard::Shard::step`].
         bytes: &'p [u8],
     },
-    /// Commands that another node's clients have for a shard that this one may lead.
+    /// Commands of another node's clients, for a shard that this node may lead.
     Forward {
-        /// The shard.
+        /// The shard that must run the commands.
         shard: ShardId,
-        /// Comes back with the outcome.
+        /// The request id, which the outcome repeats.
         id: u64,
-        /// See [`FromPeer::Forward`].
+        /// The last term in which a leader may accept the writes. For reads, the term of the sender's replica. See [`FromPeer::Forward`].
         last_term: u64,
         /// Encoded commands.
         commands: &'p [u8],
-        /// See [`FromPeer::Forward`].
+        /// Whether the request is a blocking command that was queued at a leader before.
         has_waited: bool,
     },
-    /// What became of commands that this node forwarded.
+    /// The outcome of commands that this node forwarded.
     Forwarded {
-        /// The shard.
+        /// The shard of the request.
         shard: ShardId,
-        /// Which forward it answers.
+        /// The id of the request.
         id: u64,
         /// The encoded outcome.
         outcome: &'p [u8],
     },
     /// A part of a large outcome.
     Piece {
-        /// The shard.
+        /// The shard of the request.
         shard: ShardId,
-        /// Which forward it answers.
+        /// The id of the request.
         id: u64,
         /// An encoded [`Piece`].
         bytes: &'p [u8],
     },
-    /// About the outcome of a forwarded write.
+    /// A question about the outcome of a forwarded write, or its answer.
     Inquiry {
-        /// The shard.
+        /// The shard of the write.
         shard: ShardId,
-        /// Which forward it was.
+        /// The id of the write's request.
         id: u64,
         /// An encoded [`Inquiry`].
         bytes: &'p [u8],
     },
-    /// Of a command that was forwarded and waits for a key.
+    /// A message about a forwarded blocking command.
     Waiting {
-        /// The shard.
+        /// The shard of the command.
         shard: ShardId,
-        /// Which forward it was.
+        /// The id of the command's request.
         id: u64,
-        /// Encoded [`WaitNews`].
-        news: &'p [u8],
+        /// Encoded [`WaitUpdate`].
+        update: &'p [u8],
     },
-    /// About the events of a shard.
+    /// A message about the events of a shard.
     Feed {
-        /// The shard.
+        /// The source of the events.
         shard: ShardId,
         /// An encoded [`Feed`].
         bytes: &'p [u8],
     },
-    /// See [`FromPeer::HotKeys`].
+    /// A sample of the keys that the leader reads, whose values a follower then keeps in memory.
     HotKeys {
-        /// The shard.
+        /// The shard of the keys.
         shard: ShardId,
         /// The encoded keys.
         bytes: &'p [u8],
     },
-    /// For `Control`.
+    /// A message for `Control`.
     Control(&'p [u8]),
-    /// For the sender of snapshots.
+    /// A request for a chunk of a snapshot.
     Fetch(&'p [u8]),
-    /// For the receiver of snapshots.
+    /// A chunk of a snapshot.
     Chunk(&'p [u8]),
-    /// For whoever serves clients.
+    /// A call to this node's front end.
     Question(&'p [u8]),
-    /// For whoever asked.
+    /// The response to a call of this node's front end.
     Answer(&'p [u8]),
-    /// For whoever wants to know what keys go through.
-    Notices(&'p [u8]),
-    /// About the snapshots of a backup.
+    /// A request or reply about the snapshots of a backup.
     Capture(&'p [u8]),
-    /// See [`FromPeer::Stalled`].
+    /// The sender is alive, but slow work delays its messages.
     Stalled {
-        /// The shard.
+        /// A shard of which the sender has a replica.
         shard: ShardId,
         /// Whether the sender leads it.
         leads: bool,
     },
-    /// All that was forwarded and is not answered has arrived, or will, and takes long.
+    /// A keep-alive: the unanswered forwarded requests are not lost, but take long.
     Working {
-        /// Of this shard.
+        /// The shard of those requests.
         shard: ShardId,
     },
 }
 
 impl Item<'_> {
-    /// What a shard is handed of it, if it is for a shard: all of it is checked.
+    /// Decodes and validates an item that is addressed to a shard. Returns `None` for other items.
     ///
     /// # Errors
-    /// When commands or an outcome cannot be read.
+    /// If the body is malformed.
     pub fn for_shard(&self, from: NodeId) -> Result<Option<(ShardId, FromPeer)>, WireError> {
         Ok(match *self {
             Item::Raft { shard, bytes } => {
@@ -280,9 +276,9 @@ impl Item<'_> {
                 Some((shard, FromPeer::HotKeys(keys)))
             }
             Item::Working { shard } => Some((shard, FromPeer::Working { from })),
-            Item::Waiting { shard, id, news } => {
-                let news = WaitNews::decode(news).ok_or(WireError::Waiting)?;
-                Some((shard, FromPeer::Waiting { from, id, news }))
+            Item::Waiting { shard, id, update } => {
+                let update = WaitUpdate::decode(update).ok_or(WireError::Waiting)?;
+                Some((shard, FromPeer::Waiting { from, id, update }))
             }
             Item::Feed { shard, bytes } => {
                 let message = Feed::decode(bytes).ok_or(WireError::Feed)?;
@@ -293,8 +289,7 @@ impl Item<'_> {
             | Item::Chunk(_)
             | Item::Question(_)
             | Item::Answer(_)
-            | Item::Capture(_)
-            | Item::Notices(_) => None,
+            | Item::Capture(_) => None,
         })
     }
 }
@@ -311,7 +306,7 @@ pub fn items(payload: &[u8]) -> Result<Items<'_>, WireError> {
     }
 }
 
-/// See [`items`].
+/// An iterator over the items of a payload, from [`items`].
 #[derive(Clone, Debug)]
 pub struct Items<'p> {
     rest: &'p [u8],
@@ -349,8 +344,7 @@ impl<'p> Iterator for Items<'p> {
                 7 => split_shard(body).map(|(shard, _)| Item::Working { shard }),
                 8 => Some(Item::Question(body)),
                 9 => Some(Item::Answer(body)),
-                10 => Some(Item::Notices(body)),
-                11 => split_id(body).map(|(shard, id, news)| Item::Waiting { shard, id, news }),
+                11 => split_id(body).map(|(shard, id, update)| Item::Waiting { shard, id, update }),
                 13 => split_id(body).map(|(shard, id, bytes)| Item::Piece { shard, id, bytes }),
                 14 => split_id(body).map(|(shard, id, bytes)| Item::Inquiry { shard, id, bytes }),
                 15 => split_shard(body).map(|(shard, rest)| Item::Stalled {

@@ -1,11 +1,10 @@
-//! How long to wait before dialling again.
+//! The exponential backoff between attempts to dial a peer.
 
 use std::time::Duration;
 
 use base::Rng;
 
-/// Doubles from 100 ms to 2 s, each with jitter, so that nodes that lost the same peer do not all dial
-/// it in the same moment.
+/// A delay that doubles from 100 ms to 2 s, with jitter, so that nodes that lost the same peer do not all dial it at once.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     failures: u32,
@@ -16,10 +15,10 @@ impl Backoff {
     /// The mean of the first wait.
     pub const FIRST: Duration = Duration::from_millis(100);
 
-    /// No wait is longer.
+    /// The maximum wait.
     pub const LONGEST: Duration = Duration::from_secs(2);
 
-    /// The jitter follows from `seed`.
+    /// Creates a backoff whose jitter derives from `seed`.
     pub fn new(seed: u64) -> Backoff {
         Backoff {
             failures: 0,

@@ -1,4 +1,4 @@
-//! One connection: a session, the stream it speaks on, and the clock.
+//! The task of one connection: it drives a session with a stream and the clock.
 
 use std::future::poll_fn;
 use std::io;
@@ -22,28 +22,28 @@ use crate::sender::Sender;
 use crate::session::{Input, Session};
 use crate::shared::{Ends, Mail, Shared};
 
-/// How long the last words of a connection may take to arrive.
+/// How long the final refusal or goodbye of a connection may take to arrive.
 const FAREWELL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How many bytes a connection takes in before the others of this thread have their turn.
+/// How many bytes a connection reads before it yields to the other tasks of this thread.
 ///
-/// It gets as much again for each millisecond that they take, up to 64. Otherwise a busy thread would leave megabytes in the socket for seconds,
-/// and the heartbeats behind them.
+/// The budget grows by as much for each millisecond that those tasks take, up to 64. Otherwise a busy thread would leave megabytes in the
+/// socket for seconds, and the heartbeats behind them.
 const READ_BUDGET: usize = 256 * 1024;
 
-/// How a connection went.
+/// The result of a connection.
 pub(crate) struct Ended {
     pub(crate) why: HangUp,
-    /// Who greeted, if the connection was confirmed.
+    /// The peer, if the handshake was completed.
     pub(crate) greeted: Option<NodeId>,
 }
 
-/// What is known of the other end before the greetings.
+/// The facts about the other end that are known before the handshake.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Remote {
     pub(crate) address: Option<SocketAddr>,
     pub(crate) has_certificate: bool,
-    /// Who has to answer.
+    /// The node that must answer.
     pub(crate) expected: Option<NodeId>,
     /// See [`Stance::expects_member`].
     pub(crate) is_member: bool,
@@ -58,12 +58,12 @@ struct Connection<'a> {
     /// `None` if the other side needs no keys.
     keyring: Option<&'a Keyring>,
     sender: Arc<Mutex<Sender>>,
-    /// Who was admitted.
+    /// The peer, once this side has admitted it.
     peer: Option<NodeId>,
     greeted: Option<NodeId>,
 }
 
-/// Speaks the protocol until one side hangs up. `on_greeted` is called when both sides have admitted each other.
+/// Runs the protocol until one side disconnects. `on_greeted` is called when both sides have admitted each other.
 pub(crate) async fn run(
     shared: &Arc<Shared>,
     mut reader: impl AsyncRead + Unpin,
@@ -109,7 +109,7 @@ pub(crate) async fn run(
     let why = connection.talk(&mut reader, on_greeted).await;
     let mut left = shared.deregister(origin.id, &why);
     if connection.greeted.is_some() && why.goodbye_code().is_some() {
-        // A goodbye says that all else was sent.
+        // A goodbye promises that all queued payloads were sent before it.
         let outbox = &mut lock(&connection.sender).outbox;
         for mail in [&mut connection.mail, &mut left] {
             outbox.push_urgent(&mut mail.urgent);
@@ -177,8 +177,8 @@ impl Connection<'_> {
         (self.keyring).map_or(Ok(()), |it| self.session.check_keys(&*it.keys))
     }
 
-    /// Acts on all that came, from others of this node first: nothing of a peer is delivered after the owner was
-    /// told that it restarted.
+    /// Handles all pending input. Mail from this node's other tasks goes first, so that no payload of a peer is delivered after the event
+    /// that reports its restart.
     fn turn(&mut self, on_greeted: &mut (dyn FnMut(NodeId) + Send)) -> Result<(), HangUp> {
         self.shared.take_mail(self.origin.id, &mut self.mail);
         if let Some(why) = self.mail.hang_up.take() {
@@ -207,7 +207,7 @@ impl Connection<'_> {
             outbox.is_unread()
         };
         if !was_greeted && self.greeted.is_some() {
-            // Not earlier, or a payload could overtake the handshake.
+            // If the sender were shared earlier, a payload could overtake the handshake.
             self.shared.share_sender(self.origin.id, &self.sender);
         }
         match is_unread {
@@ -222,7 +222,7 @@ impl Connection<'_> {
         on_greeted: &mut (dyn FnMut(NodeId) + Send),
     ) -> Result<(), HangUp> {
         if let Input::Payload(bytes) = input {
-            // What the hub would make of it, without its lock: this is the way of every payload.
+            // Payloads are the hot path, so they bypass the hub and its lock.
             let from = self.greeted.expect("payloads come after the confirmation");
             self.shared.deliver(from, bytes);
             return Ok(());
@@ -246,15 +246,15 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Tells the other side why this one hangs up, where that is of use, and gives it time to read it: a
-    /// connection that is closed with bytes unread would take its last words with it.
+    /// Sends the reason for disconnecting, if it is useful to the peer, and gives the peer time to read it: closing a socket with unread
+    /// bytes resets the connection and may lose that message.
     async fn say_goodbye(&mut self, why: &HangUp, reader: &mut (impl AsyncRead + Unpin)) {
         if !self.session.farewell(why) {
             return;
         }
         let farewell = async {
             while send(&self.sender).await? > 0 {}
-            // Behind all payloads, which tells the other side that it has read all of them.
+            // The goodbye follows all payloads, so the peer knows that it has read all of them.
             lock(&self.sender)
                 .outbox
                 .push_control(&self.session.take_output());

@@ -1,7 +1,7 @@
-//! Dialling: a task for each plan of [`Dialling`].
+//! Outgoing connections: one task for each [`Dialling`].
 //!
-//! A task connects, speaks on the connection until it ends, and asks the plan what is next. It owns its
-//! connection, so it knows at once when it failed.
+//! A task connects, runs the connection until it ends, and asks its plan for the next step. It owns the connection, so it notices a
+//! failure at once.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,10 +25,10 @@ use crate::shared::{Shared, stopped};
 use crate::transport::{Tls, Transport};
 use crate::{Config, HangUp, HostAddr, LocalNode};
 
-/// How long a connection to one address may take to be made.
+/// The timeout for connecting to one address.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a name may take to be resolved.
+/// The timeout for resolving a name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why no connection was made.
@@ -80,7 +80,7 @@ enum Connected {
     Myself,
 }
 
-/// Resolves anew and tries all addresses. The error is that of the last.
+/// Resolves the host again and tries all its addresses. On failure, returns the last address's error.
 async fn connect(
     host: &HostAddr,
     bound: SocketAddr,
@@ -133,15 +133,15 @@ async fn connect_to(address: SocketAddr) -> Result<TcpStream, DialError> {
         Ok(stream) => stream.map_err(failed)?,
     };
     listener::tune(&stream).map_err(failed)?;
-    // Dialling a free port of one's own machine may draw that very port to dial from: TCP then
-    // connects the socket to itself (RFC 9293, section 3.5, "simultaneous open").
+    // Dialling a free port of one's own machine may pick the same port as the source port: TCP then connects the socket to itself (RFC
+    // 9293, section 3.5, "simultaneous open").
     if stream.local_addr().map_err(failed)? == address {
         return Err(DialError::Refused(address));
     }
     Ok(stream)
 }
 
-/// Whether another process with this node's id answers at `host`. It admits nobody and is not admitted. `bound` is this node's listener.
+/// Whether another process with this node's id answers at `host`. Neither side admits the other. `bound` is this node's listener.
 pub async fn runs_at(
     config: &Config,
     local: &LocalNode,
@@ -221,7 +221,7 @@ pub(crate) async fn dial(shared: Arc<Shared>, mut plan: Dialling) {
     }
 }
 
-/// Speaks on the connection, if one was made, until it ends, and tells the plan how it went.
+/// Runs the connection, if one was made, until it ends, and reports the result to the plan.
 async fn follow(
     shared: &Arc<Shared>,
     plan: &mut Dialling,

@@ -1,12 +1,11 @@
-//! Dialling, without the dialling: whom to connect to, and when.
+//! Decides which address to dial, and when. This module does no I/O.
 //!
-//! One plan for each configured host and for each node that was given to be dialled or heard of. A driver asks
-//! it what is [`next`](Dialling::next), connects, speaks on the connection until that ends, tells the plan
-//! how it went, and asks again.
+//! There is one *plan* for each configured host, and for each node that is in the cluster map or was introduced by a peer. A driver asks
+//! the plan for its [`next`](Dialling::next) step, connects, runs the connection until it ends, reports the result, and asks again.
 //!
-//! Hosts and nodes that were given are dialled for ever; nodes that were only heard of until they are long gone
-//! or another node answers in their place. A node is dialled while it is not alive; a host unless it leads to
-//! a node that this one has dialled already.
+//! Configured hosts and members are dialled forever. Introduced nodes are dialled until they have been down for long, or another node
+//! answers at their address. A node is dialled while it is not alive; a host is dialled unless it leads to a node that this one has
+//! dialled already.
 
 use std::time::Duration;
 
@@ -20,25 +19,24 @@ use crate::hub::Hub;
 use crate::outage::Outage;
 use crate::status::HostState;
 
-/// How long a host is left alone that leads to a node which is connected already: by then the name may
-/// lead elsewhere.
+/// How long a host is not dialled if it leads to a node that is already connected. After that, its name may resolve to another node.
 const ALIAS_CHECK: Duration = Duration::from_secs(30);
 
-/// For how long a node that was only heard of is dialled in vain.
+/// How long an introduced node is dialled without success before its plan ends.
 const LEARNED_PATIENCE: Duration = Duration::from_secs(3600);
 
-/// What a driver is to do next.
+/// The next step of a plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Connect there, and say how it went.
+    /// Connect to that address, and report the result.
     Connect(HostAddr),
-    /// Ask again at that time, if there is one, or when [`Hub::changes`] is another number.
+    /// Ask again at that time, if there is one, or when [`Hub::changes`] has changed.
     Wait(Option<Duration>),
-    /// Nothing any more.
+    /// The plan has ended.
     End,
 }
 
-/// What the hub says about a node.
+/// The hub's decision about dialling a node.
 #[derive(Debug)]
 pub(crate) enum Aim {
     Wait,
@@ -47,7 +45,7 @@ pub(crate) enum Aim {
 
 #[derive(Clone, Copy, Debug)]
 enum Target {
-    /// The index of a configured one.
+    /// The index of a configured host.
     Host(usize),
     Node {
         node_id: NodeId,
@@ -55,26 +53,26 @@ enum Target {
     },
 }
 
-/// See the module.
+/// The plan for dialling one host or node.
 #[derive(Clone, Debug)]
 pub struct Dialling {
     target: Target,
     backoff: Backoff,
     outage: Outage,
-    /// Not before that time, as long as the address is that one.
+    /// The backoff: this address is not dialled before that time.
     rest: Option<(HostAddr, Duration)>,
-    /// The host leads to that node, which is connected; look again at that time.
+    /// The host leads to that node, which is connected; check again at that time.
     alias: Option<(NodeId, Duration)>,
     is_over: bool,
 }
 
 impl Dialling {
-    /// Of the configured host of that index. The jitter follows from `seed`.
+    /// The plan for the configured host with that index. The jitter derives from `seed`.
     pub(crate) fn host(index: usize, seed: u64) -> Dialling {
         Dialling::new(Target::Host(index), seed.wrapping_add(index as u64))
     }
 
-    /// Of a node; `serial` is the hub's number for this plan.
+    /// The plan for a node; `serial` is the hub's number for this plan.
     pub(crate) fn node(node_id: NodeId, serial: u64, seed: u64) -> Dialling {
         let target = Target::Node { node_id, serial };
         Dialling::new(target, seed.wrapping_add(node_id.0))
@@ -91,7 +89,7 @@ impl Dialling {
         }
     }
 
-    /// Who has to answer: another node is hung up on.
+    /// The node that must answer. A connection to any other node is closed.
     pub fn expected(&self) -> Option<NodeId> {
         match self.target {
             Target::Host(_) => None,
@@ -99,12 +97,12 @@ impl Dialling {
         }
     }
 
-    /// Whether the latest attempt failed: then the next is not worth a line in the log.
+    /// Whether the latest attempt failed. The next one is then logged only at debug level.
     pub fn is_failing(&self) -> bool {
         self.outage.running().is_some()
     }
 
-    /// What to do next.
+    /// Returns the next step.
     pub fn next(&mut self, hub: &mut Hub, now: Moment) -> Next {
         if self.is_over || hub.is_stopping() {
             return Next::End;
@@ -139,7 +137,7 @@ impl Dialling {
         Next::Connect(address)
     }
 
-    /// Takes in that no connection was made and why; `alarming` if somebody should see to it.
+    /// Records a failed attempt. `alarming` means that the cause needs an operator's attention.
     pub fn failed(&mut self, hub: &mut Hub, to: HostAddr, why: &str, alarming: bool, now: Moment) {
         let again_in = self.backoff.next_wait();
         let level = match self.outage.failed(now.monotonic, why) {
@@ -158,7 +156,7 @@ impl Dialling {
         self.rest(hub, to, why, again_in, now);
     }
 
-    /// Takes in that the node greeted on the connection that was made.
+    /// Records a completed handshake with that node.
     pub fn greeted(&mut self, hub: &mut Hub, at: &HostAddr, node_id: NodeId, now: Moment) {
         self.backoff.reset();
         if let Some((failures, since)) = self.outage.ended() {
@@ -170,8 +168,7 @@ impl Dialling {
         }
     }
 
-    /// Takes in that the connection ended, after [`Dialling::greeted`] with that node or before. The hub
-    /// knows already ([`Hub::ended`]).
+    /// Records the end of a connection; `greeted` is the peer if the handshake was completed. Call [`Hub::ended`] first.
     pub fn ended(
         &mut self,
         hub: &mut Hub,
@@ -211,7 +208,7 @@ impl Dialling {
         }
     }
 
-    /// Takes in that the address is this node's own.
+    /// Records that the address is this node's own.
     pub fn is_myself(&mut self, hub: &mut Hub, at: HostAddr, now: Moment) {
         match self.target {
             Target::Host(index) => {
@@ -234,7 +231,7 @@ impl Dialling {
         }
     }
 
-    /// Ends the plan if it is for a node that was only heard of. Whether it does.
+    /// Ends the plan if its node was only introduced by a peer. Returns whether the plan has ended.
     fn give_up(&mut self, hub: &mut Hub) -> bool {
         if let Target::Node { node_id, serial } = self.target {
             self.is_over = hub.give_up(node_id, serial);
@@ -242,7 +239,7 @@ impl Dialling {
         self.is_over
     }
 
-    /// Whether the present run of failures has lasted that long.
+    /// Whether the current run of failures has lasted that long.
     fn has_lasted(&self, long: Duration, now: Moment) -> bool {
         let running = self.outage.running();
         running.is_some_and(|(_, since)| now.monotonic.saturating_sub(since) >= long)

@@ -1,19 +1,16 @@
-//! The table of peers and of the connections that each is reached by.
+//! The table of peers and their connections.
 //!
-//! Two nodes that dial each other have two connections, and both are kept: which one would have to go is
-//! a question that two nodes can answer differently. The rules:
-//! - A connection is admitted when this side takes the other in, and confirmed when the other has taken this
-//!   side in too. Only what is confirmed counts: a peer is alive while at least one of its connections is.
-//! - Messages to it take the connection that this node dialled, else the one that was admitted last; none,
-//!   once it has said that it stops.
-//! - Two connections that this node dialled and that lead to the same process are one too many: the
-//!   second is the duplicate. So a peer that has dialled anew, and means it, has given up what it dialled
-//!   before, even where this side has not noticed yet.
-//! - A higher incarnation takes the place of a lower one, whose connections are hung up on. A lower one than
-//!   was ever seen or heard of is refused, and so is another process of the same: each start of a data
-//!   folder has an incarnation of its own, so that is a copy. A process that is alive keeps its id against one at another address.
-//! - A peer that is lost is forgotten when another takes its address, or when room is needed; its
-//!   incarnation is not.
+//! Two nodes that dial each other have two connections. Both are kept, because the nodes could disagree on which one to close. The rules:
+//! - A connection is *admitted* when this side accepts the handshake, and *confirmed* when the other side has accepted it too. A peer is
+//!   alive while it has a confirmed connection.
+//! - Messages to a peer use the connection that this node dialled, or else the one that was admitted last. None is sent once the peer has
+//!   announced that it stops.
+//! - If this node has dialled the same process twice, the second connection is a duplicate. So when a peer confirms a newly dialled
+//!   connection, it has abandoned the one that it dialled before, even if this side has not noticed yet.
+//! - A higher incarnation replaces a lower one, whose connections are closed. An incarnation below the highest known one is refused. So is
+//!   another process with the same incarnation: each start on a data directory has its own, so that process runs on a copy. A process that
+//!   is alive keeps its id against one at another address.
+//! - A lost peer is removed when another node takes its address, or when the table is full. Its incarnation is remembered.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -37,46 +34,46 @@ pub const PEERS_LIMIT: usize = 1024;
 
 const _: () = assert!(PEERS_LIMIT <= INTRODUCTIONS_LIMIT);
 
-/// A connection, for as long as the process lives.
+/// The id of a connection, unique within this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
-/// What the admission of a connection changed.
+/// The effect of admitting a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// It is one more of its process, or the first.
+    /// The connection is the first of its process, or an additional one.
     Joined,
-    /// The peer has restarted: these connections of its former process are to be hung up on.
+    /// The peer has restarted, so the connections of its former process must be closed.
     Restarted {
-        /// The connections. The table knows them no more.
+        /// Those connections, which are already removed from the table.
         former: Vec<ConnectionId>,
         /// Whether one of them was confirmed.
         was_alive: bool,
     },
 }
 
-/// What the confirmation of a connection changed.
+/// The effect of confirming a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Confirmation {
     /// The peer was not alive.
     Came,
-    /// The peer is alive by another connection of the same process. It has given these up, which are to be
-    /// hung up on; the table knows them no more.
+    /// The peer was already alive through another connection of the same process. It has abandoned these connections, which are removed
+    /// from the table and must be closed.
     Further(Vec<ConnectionId>),
 }
 
-/// What the end of a connection changed.
+/// The effect of removing a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removal {
-    /// Of the peer, as it is now.
+    /// The peer's status after the removal.
     pub status: PeerStatus,
     /// Whether the peer was alive before.
     pub was_alive: bool,
     /// Whether payloads were sent on the connection.
     pub has_sent: bool,
-    /// Whether the peer has said that it stops.
+    /// Whether the peer has announced that it stops.
     pub is_stopping: bool,
-    /// Whether the peer is to be dialled no more.
+    /// Whether the peer must not be dialled again.
     pub is_forgotten: bool,
 }
 
@@ -86,7 +83,7 @@ struct Peer {
     lineage: Lineage,
     /// In the order of their admissions.
     connections: Vec<Connection>,
-    /// The process has said that it stops.
+    /// The process has announced that it stops.
     is_stopping: bool,
     /// See [`Directory::set_forgotten`].
     is_forgotten: bool,
@@ -113,7 +110,7 @@ impl Peer {
         }
     }
 
-    /// Where in the list the connection stands that messages take.
+    /// The index of the connection that carries messages.
     fn route_index(&self) -> Option<usize> {
         let confirmed = |connection: &Connection| connection.is_confirmed;
         self.connections
@@ -147,21 +144,21 @@ impl Peer {
 #[derive(Debug)]
 struct Host {
     status: HostStatus,
-    /// Who greeted there last.
+    /// The node that last completed a handshake at this host.
     node_id: Option<NodeId>,
 }
 
-/// See the module.
+/// The known peers with their connections, the configured hosts, and the highest incarnation of each node.
 #[derive(Debug)]
 pub struct Directory {
-    /// In the order of their first greetings.
+    /// In the order of their first handshakes.
     peers: Vec<Peer>,
     hosts: Vec<Host>,
     incarnations: Incarnations,
 }
 
 impl Directory {
-    /// Of nobody yet, and these hosts.
+    /// Creates a table with these hosts and no peers.
     pub fn new(hosts: Vec<HostAddr>) -> Directory {
         let hosts = hosts.into_iter().map(|host| Host {
             status: HostStatus {
@@ -177,11 +174,10 @@ impl Directory {
         }
     }
 
-    /// Takes in a connection whose other side has greeted.
+    /// Admits a connection whose other side has sent its handshake.
     ///
     /// # Errors
-    /// [`HangUp::Duplicate`] or [`HangUp::Refused`]: the connection is to be hung up on, and nothing has
-    /// changed.
+    /// [`HangUp::Duplicate`] or [`HangUp::Refused`]: the connection must be closed, and the table is unchanged.
     pub fn admit(
         &mut self,
         id: ConnectionId,
@@ -207,7 +203,7 @@ impl Directory {
             if side == Side::Dialled && peer.connections.iter().any(is_dialled) {
                 return Err(HangUp::Duplicate(node_id));
             }
-            // An update on another connection may have overtaken the greeting.
+            // An update on another connection may have overtaken the handshake.
             cluster_id = cluster_id.or(peer.status.cluster_id);
         } else {
             let was_alive = peer.is_alive();
@@ -247,7 +243,7 @@ impl Directory {
         remote: Option<SocketAddr>,
     ) -> Result<(), HangUp> {
         let (node_id, theirs) = (greeting.node_id, greeting.incarnation);
-        // One that turned out to be an old copy stands in nobody's way.
+        // A known peer that has turned out to be an old copy must not block the real node.
         let is_no_copy = |peer: &&Peer| self.incarnations.are_of(node_id, &peer.lineage);
         let known = self.peer(node_id).filter(is_no_copy);
         let runs_elsewhere = known.is_some_and(|peer| {
@@ -282,9 +278,9 @@ impl Directory {
         Err(HangUp::Refused(refusal))
     }
 
-    /// Takes in the incarnation and the mark of a node that the cluster has noted: processes of that node that run on an older
-    /// state of its folder are refused from now on. The connections of one that is connected are returned, to be hung up
-    /// on; it has no route any more.
+    /// Records a node's incarnation and lineage mark from the cluster map. From now on, processes of that node that run on an older state
+    /// of its data directory are refused. If such a process is connected, it loses its route, and its connections are returned to be
+    /// closed.
     pub fn know(
         &mut self,
         node_id: NodeId,
@@ -303,8 +299,7 @@ impl Directory {
         peer.connections.iter().map(|former| former.id).collect()
     }
 
-    /// Notes that the other side of an admitted connection has admitted this one too. `None` when the table
-    /// knows the connection no more.
+    /// Notes that the other side of an admitted connection has admitted this one too. `None` when the table no longer has the connection.
     pub fn confirm(&mut self, id: ConnectionId) -> Option<Confirmation> {
         let peer = self.peer_of(id)?;
         let was_alive = peer.is_alive();
@@ -343,7 +338,7 @@ impl Directory {
         }
     }
 
-    /// Removes a connection; `None` if it was not admitted or the table knows it no more.
+    /// Removes a connection; `None` if it was not admitted or is already removed.
     pub fn remove(&mut self, id: ConnectionId) -> Option<Removal> {
         let peer = self.peer_of(id)?;
         let was_alive = peer.is_alive();
@@ -372,7 +367,7 @@ impl Directory {
         }
     }
 
-    /// Notes whether a peer is to be left alone, and out of the table, when it is lost.
+    /// Sets whether a lost peer is removed from the table and not dialled again.
     pub fn set_forgotten(&mut self, node_id: NodeId, is_forgotten: bool) {
         if let Some(index) = self.index(node_id) {
             self.peers[index].is_forgotten = is_forgotten;
@@ -380,7 +375,7 @@ impl Directory {
         self.drop_forgotten();
     }
 
-    /// Whose connection that is, if it is admitted.
+    /// The peer of an admitted connection.
     pub fn node_of(&self, id: ConnectionId) -> Option<NodeId> {
         let mut peers = self.peers.iter();
         let peer = peers.find(|peer| peer.connections.iter().any(|found| found.id == id))?;
@@ -399,7 +394,7 @@ impl Directory {
             .find(|peer| peer.connections.iter().any(|found| found.id == id))
     }
 
-    /// Notes what pings on a connection have told.
+    /// Stores the ping measurements of a connection.
     pub fn measured(&mut self, id: ConnectionId, link: &Link) {
         let connections = self.peers.iter_mut().flat_map(|peer| &mut peer.connections);
         if let Some(connection) = connections
@@ -410,14 +405,14 @@ impl Directory {
         }
     }
 
-    /// Notes the cluster that the peer of a connection says it belongs to by now.
+    /// Records the cluster that the peer of a connection has joined.
     pub fn set_cluster_id(&mut self, id: ConnectionId, cluster_id: ClusterId) {
         if let Some(peer) = self.peer_of(id) {
             peer.status.cluster_id = Some(cluster_id);
         }
     }
 
-    /// The connection that messages to a peer take, if it is alive and does not stop.
+    /// The connection that carries messages to a peer, if the peer is alive and not stopping.
     pub fn route(&self, node_id: NodeId) -> Option<ConnectionId> {
         let peer = self.peer(node_id).filter(|peer| !peer.is_stopping)?;
         peer.route().map(|connection| connection.id)
@@ -445,12 +440,12 @@ impl Directory {
         self.index(node_id).map(|index| &self.peers[index])
     }
 
-    /// What is known of a peer.
+    /// The status of a peer, if it is in the table.
     pub fn status(&self, node_id: NodeId) -> Option<PeerStatus> {
         self.peer(node_id).map(Peer::status)
     }
 
-    /// All peers in the order of their first greetings.
+    /// All peers in the order of their first handshakes.
     pub fn statuses(&self) -> Vec<PeerStatus> {
         self.peers.iter().map(Peer::status).collect()
     }
@@ -469,7 +464,7 @@ impl Directory {
             .collect()
     }
 
-    /// The peers that are alive, but for one, as others would be told of them.
+    /// Introductions of all live peers except `node_id`.
     pub fn others_alive(&self, node_id: NodeId) -> Vec<Introduction> {
         let others = self.peers.iter().filter(|peer| peer.is_alive());
         others
@@ -482,7 +477,7 @@ impl Directory {
             .collect()
     }
 
-    /// Whether this node has a greeted connection to that one that it dialled itself.
+    /// Whether this node has an admitted connection to that node that it dialled itself.
     pub fn is_dialled(&self, node_id: NodeId) -> bool {
         let connections = self.peer(node_id).map_or(&[][..], |peer| &peer.connections);
         connections
@@ -495,7 +490,7 @@ impl Directory {
         self.hosts.iter().map(|host| host.status.clone()).collect()
     }
 
-    /// Notes how dialling a host goes. Whether that is news.
+    /// Sets the dial state of a host. Returns whether it has changed.
     ///
     /// # Panics
     /// When there is no such host.
@@ -515,7 +510,7 @@ impl Directory {
     }
 }
 
-/// Of a peer without connections.
+/// The status of a peer without connections.
 fn status_of(greeting: &Greeting) -> PeerStatus {
     PeerStatus {
         node_id: greeting.node_id,

@@ -1,4 +1,4 @@
-//! What the owner of the crate holds.
+//! The public interface of the crate: [`start`] and the [`Peers`] handle.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,26 +21,24 @@ pub struct Peers {
     shared: Arc<Shared>,
 }
 
-/// Why [`start`] refuses to.
+/// Why [`start`] has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// `local` has a text that is longer than a greeting can carry or has control characters, an advertised
-    /// port of 0, or an id or incarnation of 0.
+    /// `local` has a text that is longer than a handshake can carry or has control characters, an advertised port of 0, or an id or
+    /// incarnation of 0.
     #[error("cannot encode this node's handshake: {0}")]
     Greeting(#[from] GreetingError),
-    /// The listener does not tell where it listens.
+    /// The listener's local address cannot be determined.
     #[error("cannot determine the address of the peer listener: {0}")]
     Listener(#[from] std::io::Error),
 }
 
 /// Starts to accept connections from `listener` and to dial the hosts of `config`.
 ///
-/// It is called inside of a current-thread tokio runtime with IO and time enabled, where its tasks then
-/// live. `on_event` is called there too: it hands the event over and returns; it must not block, and
-/// nothing bounds what it stores but itself. It may call any method of [`Peers`].
+/// Call it inside a current-thread tokio runtime with IO and time enabled, where its tasks then live. `on_event` is called there too: it
+/// must hand the event over without blocking, and must itself bound the events that it queues. It may call any method of [`Peers`].
 ///
-/// A name that is being resolved when the runtime ends can hold that up for seconds, unless it ends by
-/// `shutdown_background`.
+/// A name that is being resolved when the runtime ends can hold that up for seconds, unless it ends by `shutdown_background`.
 ///
 /// # Errors
 /// [`StartError`].
@@ -66,8 +64,7 @@ pub fn start(
 }
 
 impl Peers {
-    /// Every node that has greeted this one, in the order in which they first did. One that is lost is
-    /// forgotten when another node takes its address.
+    /// Every node that has completed a handshake, in the order of the first ones. A lost node is removed when another takes its address.
     pub fn statuses(&self) -> Vec<PeerStatus> {
         self.shared.with_directory(|peers| peers.statuses())
     }
@@ -84,7 +81,7 @@ impl Peers {
             .with_directory(crate::directory::Directory::round_trips)
     }
 
-    /// The time that their thread has spent on the connections.
+    /// The time that the network thread has spent on the connections.
     pub fn busy_time(&self) -> Duration {
         Duration::from_nanos(self.shared.busy_nanos.load(Ordering::Relaxed))
     }
@@ -94,14 +91,13 @@ impl Peers {
         self.shared.with_directory(|peers| peers.hosts())
     }
 
-    /// Changes whenever [`Peers::statuses`] or [`Peers::hosts`] do, but for later round trips and clock
-    /// offsets. What changed before the call counts as seen.
+    /// Changes whenever [`Peers::statuses`] or [`Peers::hosts`] do, except for later round trips and clock offsets. Changes before the
+    /// call count as seen.
     pub fn changed(&self) -> watch::Receiver<u64> {
         self.shared.changed.subscribe()
     }
 
-    /// Tells all peers, present and future, that this node belongs to that cluster. Those that belong to
-    /// another one are hung up on.
+    /// Announces to all peers, present and future, that this node belongs to that cluster. Peers of another cluster are disconnected.
     ///
     /// # Panics
     /// When this node belongs to another cluster already.
@@ -124,29 +120,28 @@ impl Peers {
         self.shared.with_hub(|hub, _| hub.take_outdated())
     }
 
-    /// The refusal of this node since the last call, if it is one that the owner must act on: [`HangUp::OldCopy`], or without a cluster one
-    /// that has an [`HangUp::unproven_member`].
+    /// The last refusal since the previous call that the owner must act on: [`HangUp::OldCopy`], [`Refusal::OldRelease`](crate::Refusal::OldRelease),
+    /// or without a cluster one that has an [`HangUp::unproven_member`].
     pub fn take_refusal(&self) -> Option<HangUp> {
         self.shared.with_hub(|hub, _| hub.take_refusal())
     }
 
-    /// Sees to it that this node is dialled there whenever it is not alive, for ever, until
-    /// [`Peers::forget`] or another address: what the map of the cluster says. Another node that answers there
-    /// is hung up on. Beyond [`DIALLED_LIMIT`](crate::hub::DIALLED_LIMIT) nodes, more are not dialled, which is
-    /// logged.
+    /// Dials a member of the cluster map at that address whenever it is not alive, until [`Peers::forget`] or a call with another address.
+    /// Any other node that answers there is disconnected. Nodes beyond [`DIALLED_LIMIT`](crate::hub::DIALLED_LIMIT) are logged and not
+    /// dialled.
     pub fn dial(&self, node_id: NodeId, address: HostAddr) {
         self.shared
             .with_hub(|hub, effects| hub.dial(node_id, address, effects));
     }
 
-    /// Ends what [`Peers::dial`] began, and drops the node from the table of peers once it is lost. A connection
-    /// that is there goes on, and hosts of the configuration are dialled all the same.
+    /// Undoes [`Peers::dial`], and drops the node from the table of peers once it is lost. Existing connections stay open, and configured
+    /// hosts are still dialled.
     pub fn forget(&self, node_id: NodeId) {
         self.shared.with_hub(|hub, _| hub.forget(node_id));
     }
 
-    /// Takes in the incarnation and the mark of a node ([`Lineage`](base::Lineage)) that the map of the cluster has noted: a
-    /// process of that node that runs on an old copy of its data folder is refused, or hung up on.
+    /// Records a node's incarnation and [`Lineage`](base::Lineage) mark from the cluster map. A process of that node that runs on an old
+    /// copy of its data directory is then refused or disconnected.
     pub fn know(&self, node_id: NodeId, incarnation: Incarnation, mark: u64) {
         self.shared
             .with_hub(|hub, effects| hub.know(node_id, incarnation, mark, effects));
@@ -163,7 +158,8 @@ impl Peers {
         self.shared.send(to, payload, false)
     }
 
-    /// Does that even if the queue is full, and without filling it, for a payload that must not be dropped. The caller bounds how many there are.
+    /// Like [`Peers::send`], for a payload that must not be dropped: it does not count toward the queue's limit. The caller bounds the
+    /// number of such payloads.
     ///
     /// # Errors
     /// [`SendError`], but not for a full queue; nothing was queued then.
@@ -175,8 +171,8 @@ impl Peers {
         self.shared.queue(to, payload.into(), false, true)
     }
 
-    /// Does that for a small payload that is of use only if it arrives soon, and may overtake others: up to
-    /// [`URGENT_LIMIT`](crate::outbox::URGENT_LIMIT) bytes. A longer one takes its turn.
+    /// Like [`Peers::send`], for a time-critical payload that may overtake others. It may have up to
+    /// [`URGENT_LIMIT`](crate::outbox::URGENT_LIMIT) bytes. A longer one is queued as usual.
     ///
     /// # Errors
     /// Each of [`SendError`]; nothing was queued then.
@@ -184,15 +180,14 @@ impl Peers {
         self.shared.send(to, payload, true)
     }
 
-    /// Writes the urgent payloads now, as far as the sockets take them, even if the runtime of [`start`] is stalled. The calling
-    /// thread must have no runtime.
+    /// Writes the urgent payloads now, as far as the sockets accept them, even if the runtime of [`start`] is stalled. The calling thread
+    /// must have no runtime.
     pub fn flush(&self) {
         self.shared.flush();
     }
 
-    /// Stops accepting and dialling, sends what is queued, says goodbye on every connection, and returns
-    /// when all tasks have ended: within a second. Any runtime may await it while the one of [`start`]
-    /// runs.
+    /// Stops accepting and dialling, sends the queued payloads, sends a goodbye on every connection, and returns when all tasks have
+    /// ended: within a second. Any runtime may await it while the one of [`start`] runs.
     pub async fn shutdown(&self) {
         self.shared.stop();
         let mut tasks = self.shared.tasks.subscribe();

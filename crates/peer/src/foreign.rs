@@ -35,15 +35,15 @@ converted!(Age: Option<Duration> as u64,
 /// A node that was refused for belonging to another cluster. It has proved the secret, if there is one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForeignNode {
-    /// Its cluster.
+    /// The cluster that the node belongs to.
     pub cluster_id: ClusterId,
-    /// Its id.
+    /// The id of the node.
     pub node_id: NodeId,
     /// The address that it advertises.
     pub address: HostAddr,
-    /// Its view of its cluster.
+    /// The node's view of its cluster.
     pub summary: ClusterSummary,
-    /// Whether this node has taken the place of one of that cluster: the other has dialled it at a member's address, and has the same
+    /// Whether this node has replaced a member of that cluster: the foreign node has dialled it at a member's address, and has the same
     /// `discovery.hosts` or lists only this node.
     pub claims_address: bool,
 }

@@ -1,54 +1,53 @@
-//! Frames: how messages stand on a connection, and how they are told from garbage.
+//! Frames: the encoding and validation of messages on a connection.
 //!
-//! A frame that is not exactly what a node of this protocol would write is an error, and an error is
-//! the end of its connection: after one there is no place to go on reading from. A length that is
-//! announced allocates nothing; only bytes that came do.
+//! Any frame that a node of this protocol would not write is an error. An error ends the connection, because the start of the next frame
+//! is then unknown. Memory is allocated for received bytes only, never for an announced length.
 
 use std::ops::Range;
 
-/// The most bytes that the payload of a frame may have. What is longer travels in [`parts`](crate::parts).
+/// The maximum payload size of a frame. Longer payloads are sent in [`parts`](crate::parts).
 pub const PAYLOAD_LIMIT: usize = 1024 * 1024;
 
-/// The most bytes that the payload of a frame may have before the greeting.
+/// The maximum payload size of a frame before the handshake.
 pub const UNGREETED_PAYLOAD_LIMIT: usize = 4 * 1024;
 
 /// The bytes before the payload.
 pub const HEADER_LEN: usize = 12;
 
-/// The layout of frames that this crate writes and reads. Frames outlive protocol versions: a node that
-/// refuses another's major version says so in a frame, so this changes only if that is given up.
+/// The version of the frame layout. It is independent of the protocol version, because a node must be able to refuse another major version
+/// in a frame.
 const LAYOUT: u8 = 1;
 
-/// What a frame carries. Kinds that a newer minor version adds are read as they are and then ignored.
+/// The type of a frame. Kinds that a newer minor version adds are decoded and then ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind(pub u8);
 
 impl Kind {
     /// A [`Greeting`](crate::greeting::Greeting); the first frame of each side, once.
     pub const GREETING: Kind = Kind(1);
-    /// A [`Refused`](crate::message::Refused): the connection ends, and the other side is why.
+    /// A [`Refused`](crate::message::Refused): the sender rejects the receiver and closes the connection.
     pub const REFUSED: Kind = Kind(2);
     /// A [`Ping`](crate::message::Ping).
     pub const PING: Kind = Kind(3);
     /// A [`Pong`](crate::message::Pong).
     pub const PONG: Kind = Kind(4);
-    /// An [`Update`](crate::message::Update) of what the greeting said.
+    /// An [`Update`](crate::message::Update) of the data in the handshake.
     pub const UPDATE: Kind = Kind(5);
     /// Opaque bytes of the user of this crate.
     pub const PAYLOAD: Kind = Kind(6);
-    /// A [`Goodbye`](crate::message::Goodbye): the connection ends, and nobody is to blame.
+    /// A [`Goodbye`](crate::message::Goodbye): the sender closes the connection without an error.
     pub const GOODBYE: Kind = Kind(7);
     /// [`Introduction`](crate::message::Introduction)s: other peers that are alive.
     pub const INTRODUCTIONS: Kind = Kind(8);
-    /// How a payload begins that comes in [`parts`](crate::parts).
+    /// The first of the [`parts`](crate::parts) of a long payload.
     pub const FIRST_PART: Kind = Kind(9);
-    /// How such a payload goes on.
+    /// A further part of a long payload.
     pub const NEXT_PART: Kind = Kind(10);
-    /// As [`Kind::PAYLOAD`], but it may come between the parts of another, and has overtaken those that waited.
+    /// As [`Kind::PAYLOAD`], but it may come between the parts of another payload, and may have overtaken queued ones.
     pub const URGENT: Kind = Kind(11);
     /// Asks for a proof, with a nonce: see [`secret`](crate::secret).
     pub const CHALLENGE: Kind = Kind(12);
-    /// That the sender knows the secret.
+    /// The proof that the sender knows the secret.
     pub const PROOF: Kind = Kind(13);
 }
 
@@ -108,12 +107,12 @@ pub enum FrameError {
     /// A payload that is longer than allowed.
     #[error("frame of {length} bytes exceeds the limit of {limit}")]
     TooLong {
-        /// What is announced.
+        /// The announced length.
         length: usize,
-        /// What is allowed at this point of the connection.
+        /// The limit in this phase of the connection.
         limit: usize,
     },
-    /// The checksum is not that of the bytes.
+    /// The checksum does not match the bytes.
     #[error("frame checksum mismatch")]
     Checksum,
 }
@@ -121,38 +120,38 @@ pub enum FrameError {
 /// A frame that was read; its payload lies in the [`Decoder`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// What it carries.
+    /// The type of the frame.
     pub kind: Kind,
-    /// The bytes.
+    /// The bytes after the header.
     pub payload: &'a [u8],
 }
 
-/// Takes bytes as they come and gives frames.
+/// Splits a byte stream into frames.
 ///
-/// Its buffer holds what came and is not used yet. It is at most twice that and 64 KiB large, whatever
-/// length a frame announces.
+/// The buffer holds the received bytes that are not consumed yet. Its capacity is at most twice their size plus 64 KiB, whatever length a
+/// frame announces.
 #[derive(Debug, Default)]
 pub struct Decoder {
     buffer: Vec<u8>,
-    /// Where the first frame that was not given yet starts.
+    /// The offset of the first frame that was not returned yet.
     start: usize,
-    /// Where the frame that was given last starts.
+    /// The offset of the frame that was returned last.
     given: usize,
 }
 
-/// How much room the buffer has for what comes next, once the first frame is through.
+/// The minimum step by which the buffer grows after its first allocation.
 const READ_SIZE: usize = 64 * 1024;
 
-/// A buffer that grew beyond this for a large frame is given back when it is empty.
+/// A buffer that grew beyond this for a large frame is freed when it is empty.
 const KEPT_CAPACITY: usize = 4 * READ_SIZE;
 
 impl Decoder {
-    /// An empty one.
+    /// Creates a decoder with an empty buffer.
     pub fn new() -> Decoder {
         Decoder::default()
     }
 
-    /// Where bytes that come are to be appended, with room for some. Nothing else may be done to it.
+    /// The buffer to append received bytes to, with some free capacity. The caller must not change it otherwise.
     pub fn read_buffer(&mut self) -> &mut Vec<u8> {
         if self.start > 0 {
             self.buffer.drain(..self.start);
@@ -171,7 +170,7 @@ impl Decoder {
         &mut self.buffer
     }
 
-    /// Appends bytes that came.
+    /// Appends received bytes.
     pub fn extend(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let buffer = self.read_buffer();
@@ -181,11 +180,10 @@ impl Decoder {
         }
     }
 
-    /// The next frame if all of it came. Its payload may have at most `limit` bytes.
+    /// The next frame, if it is complete. Its payload may have at most `limit` bytes.
     ///
     /// # Errors
-    /// [`FrameError`] as soon as the bytes that came cannot become a frame; every later call says the
-    /// same.
+    /// [`FrameError`] as soon as the received bytes cannot become a valid frame. Every later call returns the same error.
     pub fn next_frame(&mut self, limit: usize) -> Result<Option<Frame<'_>>, FrameError> {
         let Some(range) = self.payload_range(limit)? else {
             return Ok(None);
@@ -204,12 +202,12 @@ impl Decoder {
         }))
     }
 
-    /// Takes the frame back that was given last, if nothing came since: it is the next one again.
+    /// Makes the frame that was returned last the next one again. No bytes may have been appended since.
     pub fn give_back(&mut self) {
         self.start = self.given;
     }
 
-    /// Where the payload of the next frame lies, if all of it came.
+    /// The range of the next frame's payload in the buffer, if the frame is complete.
     fn payload_range(&self, limit: usize) -> Result<Option<Range<usize>>, FrameError> {
         let bytes = &self.buffer[self.start..];
         if limit <= UNGREETED_PAYLOAD_LIMIT && tls::is_handshake(bytes) {
@@ -232,7 +230,7 @@ impl Decoder {
         Ok((bytes.len() >= end).then(|| self.start + HEADER_LEN..self.start + end))
     }
 
-    /// The room of the buffer, in bytes.
+    /// The capacity of the buffer, in bytes.
     pub fn room(&self) -> usize {
         self.buffer.capacity()
     }

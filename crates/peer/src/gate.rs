@@ -1,10 +1,10 @@
 //! Keeps nodes that know no password out of a cluster that has one (ADR 60). It applies to connections that neither a
 //! [`secret`](crate::secret) nor TLS has authenticated, and uses the secret's challenge with other keys.
 //!
-//! 1. The side that dialled greets, with a nonce if it has a password.
-//! 2. If either side has one, the other answers with a nonce of its own ([`Kind::CHALLENGE`]).
-//! 3. The side that dialled sends a proof for each of its [`Keys`] ([`Kind::PROOF`]).
-//! 4. The other sends a proof for the key that has matched, if any, and its greeting.
+//! 1. The dialling side sends its handshake, with a nonce if it has a password.
+//! 2. If either side has a password, the accepting side answers with a nonce of its own ([`Kind::CHALLENGE`]).
+//! 3. The dialling side sends a proof for each of its [`Keys`] ([`Kind::PROOF`]).
+//! 4. The accepting side sends a proof for the key that has matched, if any, and its handshake.
 //!
 //! A side with a password refuses the other unless it accepts one of its proofs. New nodes prove a password. Members prove the key in the
 //! cluster map, so one that was down while the password changed can return.
@@ -24,7 +24,7 @@ use crate::secret::{PROOF_LEN, Secret, read_challenge, read_greeting};
 /// The most proofs of one handshake, and so the most guesses.
 pub const PROOFS_LIMIT: usize = 8;
 
-/// What a node can prove and verify at one time.
+/// The keys that a node can currently prove and verify.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
     /// The passwords that admit a node, which may be none. `None` if clients need no password: then nodes need none either.
@@ -37,7 +37,7 @@ pub struct Keys {
     pub members: Arc<BTreeSet<NodeId>>,
 }
 
-/// Where a node's [`Keys`] come from.
+/// The source of a node's [`Keys`].
 #[derive(Clone)]
 pub struct Keyring {
     /// Random for each process. Nonces derive from it, as those of a password would allow offline guessing.
@@ -58,14 +58,14 @@ impl Keyring {
     }
 }
 
-/// One side's part, for one connection. The default has no keys, and admits everyone.
+/// One side's state of the exchange, for one connection. The default has no keys, and admits everyone.
 #[derive(Debug, Default)]
 pub struct Gate {
     keys: Keys,
     nonce: Nonce,
     /// Whether the challenge has been sent or answered.
     is_challenged: bool,
-    /// What waits for its other half: the side that accepted has the greeting, the other the proof.
+    /// The message that awaits verification: the peer's handshake on the accepting side, the peer's proof on the dialling side.
     kept: Vec<u8>,
     /// The key that the other side has proved, and its nonce if it wants a proof in return.
     proved: Option<(Secret, Option<Nonce>)>,
@@ -81,7 +81,7 @@ impl Gate {
         }
     }
 
-    /// For the greeting of the side that dials.
+    /// The nonce for the dialling side's handshake, if it has a password.
     pub(crate) fn challenge(&self) -> Option<Nonce> {
         self.keys.passwords.as_ref().map(|_| self.nonce)
     }
@@ -90,15 +90,15 @@ impl Gate {
         self.proved.is_some()
     }
 
-    /// Appends the proof that precedes the greeting of the side that accepted.
+    /// Appends the proof that precedes the accepting side's handshake.
     pub(crate) fn prove(&self, greeted: &[u8], out: &mut Vec<u8>) {
         if let Some((key, Some(nonce))) = &self.proved {
             frame::encode(out, Kind::PROOF, &key.proof(nonce, greeted));
         }
     }
 
-    /// Takes a frame of the handshake, and answers it. `greeted` is this side's greeting as it was sent. Returns the other's greeting
-    /// once it may pass.
+    /// Handles and answers a frame of the exchange. `greeted` is this side's handshake as it was sent. Returns the peer's handshake once
+    /// the peer has passed.
     pub(crate) fn take_in(
         &mut self,
         own: &Greeting,
@@ -166,8 +166,8 @@ impl Gate {
         if self.keys.passwords.is_none() || theirs.node_id == own.node_id {
             return false;
         }
-        // Without a key, members of a cluster cannot prove that they are, and older releases can prove nothing. But a new node
-        // believes that only of a member that it has dialled.
+        // Without a cluster key, members cannot prove their membership, and older releases can prove nothing. But a new node trusts a
+        // claim of membership only from a node that it has dialled itself.
         let is_called = own.cluster_id.is_none() && own.side == Side::Accepted;
         self.keys.cluster.is_some()
             || theirs.protocol.has_stance() && (theirs.cluster_id.is_none() || is_called)
@@ -175,8 +175,8 @@ impl Gate {
 }
 
 impl Keys {
-    /// Judges a peer that was admitted without a proof. Returns whether that is final: a member stays connected when the cluster
-    /// gets a password.
+    /// Checks a peer that was admitted without a proof. Returns whether that is final: a member stays connected when the cluster gets a
+    /// password.
     pub(crate) fn tolerate(&self, peer: &Greeting) -> Result<bool, HangUp> {
         if self.passwords.is_none() || self.cluster.is_none() {
             return Ok(false);
@@ -193,7 +193,7 @@ fn unproven(theirs: &Greeting) -> HangUp {
     HangUp::Refused(Refusal::Unproven { member })
 }
 
-/// That of a side which uses no secret.
+/// Decodes the handshake of a peer that uses no secret.
 fn read_plain_greeting(kind: Kind, payload: &[u8]) -> Result<Greeting, HangUp> {
     let greeting = read_greeting(kind, payload)?;
     match greeting.nonce {

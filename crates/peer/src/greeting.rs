@@ -1,4 +1,4 @@
-//! Greetings: the first frame of each side, by which nodes know each other.
+//! The handshake, or *greeting*: the first frame of each side, which identifies its node.
 
 use base::field::{DecodeError, Fields};
 use base::layout::{Flag, Layout, OrZero, Plain};
@@ -21,18 +21,18 @@ pub const NAME_LIMIT: usize = 255;
 /// The longest version of Piccolo, in bytes.
 pub const PICCOLO_VERSION_LIMIT: usize = 64;
 
-/// The bytes of a [`Nonce`].
+/// The size of a [`Nonce`].
 pub const NONCE_LEN: usize = 16;
 
-/// What makes a proof valid once: see [`secret`](crate::secret).
+/// A one-time value that keeps a proof from being replayed: see [`secret`](crate::secret).
 pub type Nonce = [u8; NONCE_LEN];
 
 /// A protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Nodes of different ones refuse each other.
+    /// Nodes with different major versions refuse each other.
     pub major: u16,
-    /// Nodes of different ones understand each other.
+    /// Nodes with different minor versions are compatible.
     pub minor: u16,
 }
 
@@ -54,58 +54,58 @@ impl std::fmt::Display for Version {
     }
 }
 
-/// Which side of a connection one is.
+/// A node's role in a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Side {
-    /// It made the connection, and greets first.
+    /// The node opened the connection, and sends its handshake first.
     Dialled,
-    /// It accepted the connection, and greets only whom it does not refuse.
+    /// The node accepted the connection, and sends its handshake after checking the peer's.
     Accepted,
 }
 
-/// What a node says of itself.
+/// The handshake message, in which a node describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Greeting {
-    /// The protocol it speaks; its major version is that of [`VERSION`].
+    /// The sender's protocol version; its major version is that of [`VERSION`].
     pub protocol: Version,
-    /// Its side of the connection. An echo of one's own greeting has the wrong one.
+    /// The sender's side of the connection. An echo of a node's own handshake has the wrong side.
     pub side: Side,
-    /// Its cluster, once it knows one.
+    /// The sender's cluster, once it has one.
     pub cluster_id: Option<ClusterId>,
-    /// Of its data folder.
+    /// The id that is stored in the sender's data directory.
     pub node_id: NodeId,
-    /// Of its process.
+    /// A random number that identifies the sender's process.
     pub run_nonce: u64,
-    /// Of its data folder.
+    /// The start count of the sender's data directory.
     pub incarnation: Incarnation,
-    /// Of its data folder.
+    /// The history of the sender's data directory, which reveals an old copy.
     pub lineage: Lineage,
     /// [`HostAddr::list_hash`] of its `discovery.hosts`.
     pub hosts_hash: u64,
-    /// Shown to people.
+    /// The node's display name.
     pub name: String,
-    /// What others dial to reach it.
+    /// The address at which other nodes reach the sender.
     pub advertised: HostAddr,
     /// The version of Piccolo that it runs.
     pub version: String,
-    /// Who is to answer, if that was known when it was dialled.
+    /// The node that must answer, if the sender knew it when it dialled.
     pub to: Option<NodeId>,
-    /// Of this connection, if the node has a secret.
+    /// The nonce of this connection, if the sender has a secret.
     pub nonce: Option<Nonce>,
-    /// Of its cluster.
+    /// The age and size of the sender's cluster.
     pub summary: ClusterSummary,
-    /// Towards the other side.
+    /// The sender's view of the receiver.
     pub stance: Stance,
 }
 
-/// What one side of a connection says about the other.
+/// The fields of a handshake that concern its receiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stance {
-    /// It has dialled the address that its cluster map has for a member.
+    /// The sender has dialled the address that its cluster map has for a member.
     pub expects_member: bool,
-    /// It refuses the other, which runs on an old copy of its data directory. Unlike a refusal, a greeting is authenticated.
+    /// The sender refuses the receiver, which runs on an old copy of its data directory. Unlike a refusal, a handshake is authenticated.
     pub refuses_copy: bool,
-    /// It has dialled and has a password: see [`gate`](crate::gate).
+    /// Present if the sender has dialled and has a password: see [`gate`](crate::gate).
     pub challenge: Option<Nonce>,
 }
 
@@ -115,7 +115,7 @@ layout!(Stance {
     challenge: OrZero<[Plain; NONCE_LEN]>
 });
 
-/// The fields of a greeting that every minor version has.
+/// The fields of a handshake that every minor version has.
 struct Common;
 
 layout!(Greeting as Common {
@@ -134,22 +134,22 @@ layout!(Greeting as Common {
 layout!(Version { major as "protocol version", minor as "protocol version" });
 converted!(Plain: Side as bool, |side| side == Side::Accepted, |it| Some(if it { Side::Accepted } else { Side::Dialled }));
 
-/// Why a greeting cannot be read.
+/// Why a handshake cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GreetingError {
-    /// It does not start with the magic bytes.
+    /// The payload does not start with the magic bytes.
     #[error("not a Piccolo handshake")]
     Magic,
-    /// The major version is another one. Nothing after it was read.
+    /// The major version differs. The rest of the payload was not read.
     #[error("the peer uses protocol version {0}, this node uses {VERSION}")]
     Version(Version),
-    /// A field is not what it must be.
+    /// A field is invalid.
     #[error("malformed handshake: {0}")]
     Field(#[from] DecodeError),
 }
 
 impl Greeting {
-    /// What `local` says of itself on that side of a connection.
+    /// The handshake of `local` for that side of a connection.
     pub fn of(
         local: &LocalNode,
         cluster_id: Option<ClusterId>,
@@ -175,11 +175,16 @@ impl Greeting {
         }
     }
 
+    /// Whether the sender runs a release before 0.4.0. Only the version text tells 0.3.0 from 0.4.0, which both use protocol 1.1.
+    pub(crate) fn is_unsupported_release(&self) -> bool {
+        let is_older = |prefix: &&str| self.version.starts_with(prefix);
+        !self.protocol.has_stance() && ["0.1.", "0.2.", "0.3."].iter().any(is_older)
+    }
+
     /// The payload of its frame: `PICCOLO\0`, the common fields, since protocol 1.1 the [`ClusterSummary`], and since 1.2
     /// the [`Stance`].
     ///
-    /// What follows is of newer minor versions and is ignored. The first 10 bytes are the same in all
-    /// major versions.
+    /// Further bytes belong to newer minor versions and are ignored. The first 10 bytes are the same in all major versions.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = MAGIC.to_vec();
         Common::put(self, &mut out);
@@ -192,7 +197,7 @@ impl Greeting {
         out
     }
 
-    /// Reads what [`Greeting::encode`] writes.
+    /// Decodes the output of [`Greeting::encode`].
     ///
     /// # Errors
     /// Each of [`GreetingError`].

@@ -1,4 +1,4 @@
-//! Why connections end.
+//! The reasons for which a connection ends.
 
 use std::io;
 use std::time::Duration;
@@ -12,113 +12,125 @@ use crate::frame::FrameError;
 use crate::greeting::{GreetingError, VERSION, Version};
 use crate::message::{Goodbye, Refused};
 
-/// The copy may have accepted writes while it was cut off, which no other node has.
+/// The copy may have accepted writes while it was isolated, which no other node has.
 const OLD_COPY_ADVICE: &str = "stop the node, move that directory aside, and start it again. If that leaves no quorum, run `piccolo \
                                recover`. Keep the directory: `piccolo import` reads any writes that it accepted meanwhile";
 
 /// The code of [`Refusal::Stranger`].
 const STRANGER: u16 = 2;
-/// That of [`Refusal::NodeIdInUse`].
+/// The code of [`Refusal::NodeIdInUse`].
 const ID_IN_USE: u16 = 3;
-/// Those of [`Refusal::OldIncarnation`] and [`Refusal::OldCopy`].
+/// The codes of [`Refusal::OldIncarnation`] and [`Refusal::OldCopy`].
 const OLD_INCARNATION: u16 = 6;
 const OLD_COPY: u16 = 9;
-/// That of [`Refusal::Unproven`].
+/// The code of [`Refusal::Unproven`].
 pub(crate) const UNPROVEN: u16 = 11;
 const NO_PROOF: &str = "one of the two nodes has a password that the other has not proved: set redis.password on the new node to the \
                         cluster's password, or set the same discovery.secret on all nodes";
 const COMPARE_CLUSTERS: &str = "either may hold data; compare them with `piccolo status`";
 
-/// Why this node does not want to be connected to another. The text is logged here and, in a frame, sent
-/// to the other, which logs it there: it is worded to be true on both sides.
+/// Why this node refuses a peer. The text is logged here and also sent to the peer, which logs it, so it must be true on both sides.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The other speaks another major version of the protocol.
+    /// The peer uses another major version of the protocol.
     #[error("unsupported protocol version {theirs}, expected {VERSION}")]
     Version {
-        /// What the other speaks.
+        /// The peer's version.
         theirs: Version,
     },
-    /// The other belongs to another cluster.
+    /// The peer runs a release before 0.4.0.
+    #[error(
+        "the node at {address} runs Piccolo {version}, and this release connects only to 0.4.0 or later: either upgrade all nodes to \
+         0.4.0 first, or stop all nodes and start them with the new binary"
+    )]
+    OldRelease {
+        /// The peer's advertised address.
+        address: HostAddr,
+        /// The peer's version.
+        version: String,
+        /// The peer's id.
+        node_id: NodeId,
+    },
+    /// The peer belongs to another cluster.
     #[error("the two nodes belong to different clusters, {ours} and {theirs}: {COMPARE_CLUSTERS}")]
     Stranger {
         /// This node's cluster.
         ours: ClusterId,
-        /// The other's cluster.
+        /// The peer's cluster.
         theirs: ClusterId,
-        /// The other, unless the clusters came to differ after the handshake.
+        /// The peer, unless the clusters came to differ after the handshake.
         node: Option<Box<ForeignNode>>,
     },
-    /// The other says it has a node id that is in use.
+    /// The peer claims a node id that is in use.
     #[error(
         "node id {node_id} is in use by another process (incarnation {}): was a data directory copied? The running \
          node keeps its id; stop the copy",
         incarnation.0
     )]
     NodeIdInUse {
-        /// The id.
+        /// The contested id.
         node_id: NodeId,
-        /// Of who uses it already.
+        /// The incarnation of the process that already uses the id.
         incarnation: Incarnation,
     },
-    /// The other starts from a state of its data folder that it has left behind already.
+    /// The peer has started from an outdated state of its data directory.
     #[error(
         "node id {node_id} was seen with incarnation {}, this process has incarnation {}: was an old copy of its \
          data directory restored? It lacks later votes and writes; {OLD_COPY_ADVICE}",
         seen.0, theirs.0
     )]
     OldIncarnation {
-        /// The id.
+        /// The peer's id.
         node_id: NodeId,
-        /// What the other greeted with.
+        /// The incarnation in the peer's handshake.
         theirs: Incarnation,
-        /// The highest that is known.
+        /// The highest known incarnation.
         seen: Incarnation,
     },
-    /// The other starts from a copy of its data folder that was made before the cluster noted a later state of it.
+    /// The peer has started from a copy of its data directory that is older than the state recorded in the cluster map.
     #[error(
         "node id {node_id} was seen with newer data than this process started from: was an old copy of its data \
          directory restored? It lacks later votes and writes; {OLD_COPY_ADVICE}"
     )]
     OldCopy {
-        /// The id.
+        /// The peer's id.
         node_id: NodeId,
     },
-    /// As many peers are alive as this node can keep.
+    /// The table of peers is full.
     #[error("limit of {limit} peers reached")]
     TooManyPeers {
-        /// How many.
+        /// The maximum number of peers.
         limit: usize,
     },
-    /// As many connections are open as this node accepts.
+    /// This node has reached its limit of accepted connections.
     #[error("limit of {limit} connections reached")]
     TooManyConnections {
-        /// How many.
+        /// The maximum number of connections.
         limit: usize,
     },
-    /// One of the two has a secret.
+    /// Only one of the two nodes has a secret.
     #[error("only one of the two nodes has a discovery.secret: set the same secret on all nodes")]
     OneSecret,
-    /// Both have a secret, but the proof of the other is wrong.
+    /// Both nodes have a secret, but the peer's proof is wrong.
     #[error(
         "the two nodes have different values of discovery.secret: set the same secret on all nodes"
     )]
     OtherSecret,
-    /// The other dialled in plaintext.
+    /// The peer dialled in plaintext.
     #[error(
         "one of the two nodes has discovery.tls = \"required\" and the other has no TLS: enable discovery.tls there too"
     )]
     TlsRequired,
-    /// The other has not passed the [`gate`](crate::gate).
+    /// The peer has not passed the [`gate`](crate::gate).
     #[error("{NO_PROOF}")]
     Unproven {
-        /// Its address, if it claims to belong to a cluster.
+        /// The peer's address, if it claims to belong to a cluster.
         member: Option<HostAddr>,
     },
 }
 
 impl Refusal {
-    /// What stands for it in a frame. Numbers are never reused.
+    /// The code of this refusal in a frame. Numbers are never reused.
     pub fn code(&self) -> u16 {
         match self {
             Refusal::Version { .. } => 1,
@@ -132,10 +144,11 @@ impl Refusal {
             Refusal::OldCopy { .. } => OLD_COPY,
             Refusal::TlsRequired => 10,
             Refusal::Unproven { .. } => UNPROVEN,
+            Refusal::OldRelease { .. } => 12,
         }
     }
 
-    /// The message that tells the other.
+    /// The message that reports this refusal to the peer.
     pub fn message(&self) -> Refused {
         Refused {
             code: self.code(),
@@ -147,75 +160,75 @@ impl Refusal {
 /// Why a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HangUp {
-    /// The other end is this very process.
+    /// The other end is this process itself.
     #[error("connected to self")]
     Myself,
     /// This node dialled the peer at another of its addresses too, and keeps that connection.
     #[error("node {0} is already connected at another address")]
     Duplicate(NodeId),
-    /// This node refused the other.
+    /// This node refused the peer.
     #[error("refused the peer: {0}")]
     Refused(Refusal),
-    /// The other refused this node.
+    /// The peer refused this node.
     #[error("refused by the peer: {0}")]
     RefusedBy(String),
-    /// The same, because another process has its id.
+    /// The peer refused this node, because another process has this node's id.
     #[error("refused by the peer: {0}")]
     IdInUse(String),
-    /// The same, by the member at that address, because this node runs on an old copy of its data directory.
+    /// The member at that address refused this node, because this node runs on an old copy of its data directory.
     #[error("refused by the peer at {0}, which has seen newer data of this node")]
     OldCopy(HostAddr),
-    /// The same, by the member at that address, because this node has not passed its [`gate`](crate::gate).
+    /// The member at that address refused this node, because this node has not passed its [`gate`](crate::gate).
     #[error("refused by the peer: {NO_PROOF}")]
     Unproven(HostAddr),
-    /// No greeting came in time.
+    /// No handshake arrived in time.
     #[error("no handshake within {0:?}")]
     NoGreeting(Duration),
-    /// Nothing at all came for too long.
+    /// No bytes arrived for too long.
     #[error("nothing received for {0:?}")]
     Silent(Duration),
-    /// Bytes that are not a frame.
+    /// The received bytes are not a frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// A greeting that cannot be read.
+    /// The handshake cannot be decoded.
     #[error(transparent)]
     Greeting(GreetingError),
-    /// A message that cannot be read.
+    /// A message cannot be decoded.
     #[error("malformed: {0}")]
     Message(#[from] DecodeError),
-    /// A message that does not belong where it came.
+    /// A message is not allowed at this point of the protocol.
     #[error("protocol violation: {0}")]
     Protocol(&'static str),
-    /// The other said goodbye.
+    /// The peer sent a goodbye.
     #[error("the peer disconnected: {}", .0.text)]
     Goodbye(Goodbye),
-    /// A later start of the peer has greeted.
+    /// A later incarnation of the peer has connected.
     #[error("the peer restarted")]
     Restarted,
-    /// The peer has dialled anew, so it has given up the connection that it dialled before.
+    /// The peer has dialled again, so it has abandoned the connection that it dialled before.
     #[error("the peer reconnected")]
     Superseded,
-    /// Another node answered than was dialled for.
+    /// Another node than the expected one answered.
     #[error("the address belongs to node {found}, expected node {expected}")]
     OtherNode {
-        /// Who was dialled.
+        /// The node that was dialled.
         expected: NodeId,
-        /// Who answered.
+        /// The node that answered.
         found: NodeId,
     },
-    /// Too many connections wait to be greeted; this was the oldest of them.
+    /// Too many connections wait for their handshake, and this was the oldest.
     #[error("too many pending handshakes")]
     Crowded,
-    /// The other does not read what it makes this node send.
+    /// The peer does not read the replies to its messages.
     #[error("the peer is not reading its replies")]
     Unread,
     /// This node stops.
     #[error("this node is stopping")]
     Stopping,
-    /// The other closed the connection between two frames.
+    /// The peer closed the connection between two frames.
     #[error("closed by the peer")]
     Closed,
-    /// The other closed the connection within a frame.
+    /// The peer closed the connection within a frame.
     #[error("closed by the peer in the middle of a frame")]
     Truncated,
     /// The connection broke.
@@ -252,7 +265,7 @@ impl HangUp {
         }
     }
 
-    /// What stands for it in a goodbye, if this is a reason to say one. Numbers are never reused.
+    /// The code of this reason in a goodbye, if it calls for one. Numbers are never reused.
     pub fn goodbye_code(&self) -> Option<u16> {
         match self {
             HangUp::Stopping => Some(Goodbye::STOPPING),

@@ -1,4 +1,4 @@
-//! Addresses that people write: a host and a port, resolved only when they are dialled.
+//! Configured addresses: a host and a port, resolved only when they are dialled.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -6,9 +6,8 @@ use std::str::FromStr;
 
 /// A host and a port: `127.0.0.1:19919`, `[::1]:19919` or `node-1.example:19919`.
 ///
-/// A name stays a name: it is resolved anew each time it is dialled, because what it stands for may
-/// change. Two addresses are equal when they are written alike; whether they lead to the same node
-/// is known only after a greeting.
+/// A name is resolved again each time it is dialled, because its addresses may change. Two addresses are equal when they are written
+/// alike; whether they lead to the same node is known only after a handshake.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostAddr {
     host: Host,
@@ -22,7 +21,7 @@ enum Host {
     Name(String),
 }
 
-/// The longest name that DNS knows, in bytes (RFC 1035, section 2.3.4).
+/// The longest name that DNS allows, in bytes (RFC 1035, section 2.3.4).
 const NAME_LIMIT: usize = 253;
 
 impl HostAddr {
@@ -42,9 +41,8 @@ impl HostAddr {
         self.port
     }
 
-    /// A number that two nodes share when their lists name the same hosts, in whatever order and
-    /// however often: FNV-1a over the sorted texts. It travels in greetings, so it stays the same
-    /// in all versions.
+    /// A hash of a list of hosts that ignores order and duplicates: FNV-1a over the sorted texts. It is sent in handshakes, so it must
+    /// stay the same in all versions.
     pub fn list_hash(hosts: &[HostAddr]) -> u64 {
         let mut texts: Vec<String> = hosts.iter().map(HostAddr::to_string).collect();
         texts.sort_unstable();
@@ -79,15 +77,15 @@ pub enum HostAddrError {
     /// No colon separates a port.
     #[error("{0:?} has no port: expected \"host:port\", such as \"127.0.0.1:19919\"")]
     NoPort(String),
-    /// What follows the last colon is not a number from 1 to 65535.
+    /// The text after the last colon is not a number from 1 to 65535.
     #[error("{port:?} in {text:?} is not a port: expected a number from 1 to 65535")]
     Port {
         /// The whole text.
         text: String,
-        /// What stands where the port should.
+        /// The invalid port.
         port: String,
     },
-    /// Nothing stands before the colon.
+    /// The host before the colon is empty.
     #[error("{0:?} has no host: expected \"host:port\", such as \"127.0.0.1:19919\"")]
     NoHost(String),
     /// A list in one string.
@@ -98,13 +96,13 @@ pub enum HostAddrError {
     /// Several colons and no brackets.
     #[error("{0:?} is ambiguous: put an IPv6 address in brackets, as in \"[::1]:19919\"")]
     BareIpv6(String),
-    /// What stands in brackets is not an IPv6 address.
+    /// The text in brackets is not an IPv6 address.
     #[error("{0:?} does not hold an IPv6 address in its brackets")]
     Ipv6(String),
     /// The host has only digits and dots, yet it is not an IPv4 address.
     #[error("{0:?} does not start with an IPv4 address of four numbers from 0 to 255")]
     Ipv4(String),
-    /// The host is neither an address nor a name that DNS could know.
+    /// The host is neither an IP address nor a valid DNS name.
     #[error(
         "{0:?} does not start with a host name: letters, digits, '-' and '_' in parts of 1 to 63 \
          characters, separated by dots, {NAME_LIMIT} in all"

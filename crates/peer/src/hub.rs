@@ -1,18 +1,17 @@
-//! What a node makes of its connections: who is admitted, who is alive, which connection carries payloads, when the
-//! owner hears of it, who is introduced to whom, and who is dialled.
+//! The decisions across all connections of a node: which peers are admitted and alive, which connection carries payloads, which events the
+//! owner gets, which peers are introduced to each other, and which are dialled.
 //!
-//! It is a function of what it is handed: it knows no sockets, tasks or clocks, and equal calls have equal
-//! results and effects. Two drivers use it: `shared` with sockets, and simulations. What a driver does:
-//! - It starts a [`Dialling`] for each [`Effect::Dial`]; [`Hub::start`] has the first.
-//! - For a connection, whichever side made it, it takes an id from [`Hub::open`] and makes a
-//!   [`Session`] that says [`Hub::greeting`]. It hands each [`Input`] of that session to [`Hub::take_in`],
-//!   and the reason of its end, whatever the reason, to [`Hub::ended`], once.
-//! - It carries out effects in their order, before it calls the hub again.
+//! The hub is deterministic: it has no sockets, tasks or clocks. Two drivers use it: `shared` with sockets, and the simulator. A driver
+//! must:
+//! - start a [`Dialling`] for each [`Effect::Dial`]; [`Hub::start`] emits the first ones;
+//! - for each connection, dialled or accepted, get an id from [`Hub::open`] and create a [`Session`] with [`Hub::greeting`], pass each
+//!   [`Input`] of that session to [`Hub::take_in`], and report the connection's end to [`Hub::ended`] exactly once;
+//! - perform the effects in order, before it calls the hub again.
 //!
-//! A loss is never silent: when a connection ends and payloads may be lost with it, the owner gets
-//! [`Event::Lost`], and [`Event::Greeted`] right after it if the peer is alive by another connection. Nothing
-//! is lost of what the other side sent if it said goodbye, because a goodbye comes after all else, nor of
-//! what this side sent if it sent nothing. A peer that says that it stops is lost once, with its last connection.
+//! A loss is never silent. When a connection ends and payloads may be lost with it, the owner gets [`Event::Lost`], directly followed by
+//! [`Event::Greeted`] if the peer is alive through another connection. No payload is lost if the peer sent a goodbye, which follows all
+//! its payloads, and this side sent none on that connection. A peer that announces its stop is reported as lost once, with its last
+//! connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
@@ -30,60 +29,60 @@ use crate::message::Introduction;
 use crate::session::{Input, Session};
 use crate::status::{Event, HostState, LocalNode, PeerState, PeerStatus};
 
-/// How many accepted connections may wait for a greeting; then the oldest of them goes.
+/// The most accepted connections that may wait for a handshake. Beyond this, the oldest is closed.
 pub const UNGREETED_LIMIT: usize = 128;
 
-/// How many nodes are dialled that are neither hosts nor given to [`Hub::dial`] but were heard of.
+/// The most introduced nodes that are dialled, besides the configured hosts and those given to [`Hub::dial`].
 pub const LEARNED_LIMIT: usize = 256;
 
-/// How many nodes are dialled that were given to [`Hub::dial`].
+/// The most nodes that are dialled through [`Hub::dial`].
 pub const DIALLED_LIMIT: usize = PEERS_LIMIT;
 
 /// How many nodes of other clusters are kept for [`Hub::take_foreign`].
 pub const FOREIGN_LIMIT: usize = 64;
 
-/// What a driver is to do.
+/// An action for the driver.
 #[derive(Debug)]
 pub enum Effect {
-    /// Tell the owner.
+    /// Deliver this event to the owner.
     Tell(Event),
-    /// Call [`Session::introduce`] of that connection. One that is ending needs no introductions.
+    /// Call [`Session::introduce`] on that connection, unless it is ending.
     Introduce(ConnectionId, Vec<Introduction>),
-    /// End that connection for that reason: nothing of it is taken in any more.
+    /// Close that connection for that reason, and pass none of its further input to the hub.
     HangUp(ConnectionId, HangUp),
-    /// Follow that plan.
+    /// Start running this plan.
     Dial(Dialling),
 }
 
-/// Where a connection comes from.
+/// The identity and the endpoints of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
-    /// Of [`Hub::open`].
+    /// The id from [`Hub::open`].
     pub id: ConnectionId,
-    /// This node's.
+    /// This node's side.
     pub side: Side,
-    /// The other end, for people.
+    /// The address of the other end.
     pub remote: Option<SocketAddr>,
-    /// Who has to answer: [`Dialling::expected`].
+    /// The node that must answer: [`Dialling::expected`].
     pub expected: Option<NodeId>,
 }
 
 #[derive(Debug)]
 struct Dial {
-    /// Of the plan that dials it. Another plan for the same node has another number.
+    /// The number of the plan that dials the node. Another plan for the same node has another number.
     serial: u64,
     address: HostAddr,
-    /// Given to [`Hub::dial`].
+    /// Whether the node was given to [`Hub::dial`], and not only introduced by a peer.
     is_given: bool,
 }
 
-/// See the module.
+/// The state of all connections and dial plans of a node.
 #[derive(Debug)]
 pub struct Hub {
     local: LocalNode,
     hosts_hash: u64,
     directory: Directory,
-    /// Accepted and not admitted, oldest first.
+    /// The connections that are accepted but not admitted, oldest first.
     ungreeted: VecDeque<ConnectionId>,
     dials: BTreeMap<NodeId, Dial>,
     summary: ClusterSummary,
@@ -97,7 +96,7 @@ pub struct Hub {
 }
 
 impl Hub {
-    /// Of a node without connections; the hosts are those of `discovery.hosts`.
+    /// Creates a hub without connections. `hosts` are those of `discovery.hosts`.
     pub fn new(hosts: Vec<HostAddr>, local: LocalNode) -> Hub {
         Hub {
             hosts_hash: HostAddr::list_hash(&hosts),
@@ -124,8 +123,7 @@ impl Hub {
         );
     }
 
-    /// No peer that goes is dialled again, and nobody is admitted. The driver hangs up on all connections for
-    /// [`HangUp::Stopping`].
+    /// Stops dialling and admitting peers. The driver must close all connections with [`HangUp::Stopping`].
     pub fn stop(&mut self) {
         self.is_stopping = true;
         self.changes += 1;
@@ -141,13 +139,13 @@ impl Hub {
         &self.directory
     }
 
-    /// How often the table or who is to be dialled has changed, but for repeated measurements: a [`Dialling`] that
-    /// waits for a change waits for another number.
+    /// Counts the changes of the peer table and of the dial targets, except repeated measurements. A waiting [`Dialling`] runs again when
+    /// this number changes.
     pub fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// What this node says of itself.
+    /// This node's handshake.
     pub fn greeting(&self, side: Side) -> Greeting {
         Greeting {
             summary: self.summary,
@@ -180,11 +178,11 @@ impl Hub {
         (self.dials.values()).any(|dial| dial.is_given && dial.address == *address)
     }
 
-    /// This node belongs to that cluster by now. The driver calls [`Session::set_cluster_id`] of all sessions.
-    /// Whether that is news.
+    /// Records the cluster that this node has joined, and returns whether it is new. The driver must then call [`Session::set_cluster_id`]
+    /// on all sessions.
     ///
     /// # Panics
-    /// When it belongs to another one.
+    /// When the node belongs to another cluster.
     pub fn set_cluster_id(&mut self, cluster_id: ClusterId) -> bool {
         if let Some(known) = self.local.cluster_id {
             assert_eq!(known, cluster_id, "a node never changes its cluster");
@@ -210,10 +208,10 @@ impl Hub {
         id
     }
 
-    /// Takes in what the session of a connection gave.
+    /// Handles an input from the session of a connection.
     ///
     /// # Errors
-    /// The reason to hang up on that connection.
+    /// The reason to close that connection.
     pub fn take_in(
         &mut self,
         origin: &Origin,
@@ -237,7 +235,7 @@ impl Hub {
             Input::ClusterId(cluster_id) => {
                 self.directory.set_cluster_id(id, cluster_id);
                 self.changes += 1;
-                // If it has yet to greet, that will tell it too.
+                // If the peer is not confirmed yet, its `Greeted` event will carry the cluster id.
                 if let Some(node_id) = self.directory.node_of(id)
                     && self.directory.is_alive(node_id)
                 {
@@ -326,7 +324,7 @@ impl Hub {
         }
     }
 
-    /// Introduces a newcomer to those who are alive, and them to it.
+    /// Introduces a new peer to the live peers, and them to the new peer.
     fn introduce(&self, newcomer: &PeerStatus, effects: &mut Vec<Effect>) {
         let others = self.directory.others_alive(newcomer.node_id);
         for other in &others {
@@ -345,7 +343,7 @@ impl Hub {
         }
     }
 
-    /// Takes in that a connection has ended and why. Whether it was greeted or not.
+    /// Records the end of a connection, before or after its handshake.
     pub fn ended(&mut self, id: ConnectionId, why: &HangUp, effects: &mut Vec<Effect>) {
         self.ungreeted.retain(|&waiting| waiting != id);
         if let HangUp::Refused(Refusal::Stranger {
@@ -360,7 +358,8 @@ impl Hub {
             self.foreign.insert(node.node_id, node);
         }
         let is_kept_out = self.local.cluster_id.is_none() && why.unproven_member().is_some();
-        if is_kept_out || matches!(why, HangUp::OldCopy(_)) {
+        let is_old_release = matches!(why, HangUp::Refused(Refusal::OldRelease { .. }));
+        if is_kept_out || is_old_release || matches!(why, HangUp::OldCopy(_)) {
             self.refusal = Some(why.clone());
             self.changes += 1;
         }
@@ -413,12 +412,12 @@ impl Hub {
         effects.push(Effect::Tell(Event::Lost { node_id, why }));
     }
 
-    /// The connection that a payload to that peer takes, if it is alive: it is sent there now.
+    /// The connection for a payload to that peer, if the peer is alive. The caller must send the payload on it now.
     pub fn send(&mut self, to: NodeId) -> Option<ConnectionId> {
         self.directory.send(to)
     }
 
-    /// Notes how dialling a host goes.
+    /// Sets the dial state of a host.
     ///
     /// # Panics
     /// When there is no such host.
@@ -471,7 +470,7 @@ impl Hub {
         self.changes += 1;
     }
 
-    /// Sees to it that somebody who was heard of is dialled, unless it is alive or dialled already.
+    /// Starts dialling an introduced node, unless it is alive or dialled already.
     pub(crate) fn learn(&mut self, node_id: NodeId, address: HostAddr, effects: &mut Vec<Effect>) {
         if node_id == self.local.node_id
             || self.is_stopping
@@ -508,7 +507,7 @@ impl Hub {
         effects.push(Effect::Dial(plan));
     }
 
-    /// What the plan of that number is to do about that node; `None` when it is to end.
+    /// The next step of the plan `serial` for that node; `None` if the plan must end.
     pub(crate) fn aim(&self, node_id: NodeId, serial: u64) -> Option<Aim> {
         let dial = self.dial_of(node_id, serial)?;
         if self.directory.is_alive(node_id) {
@@ -535,7 +534,7 @@ impl Hub {
             .filter(|dial| dial.serial == serial)
     }
 
-    /// Ends the plan of that number, unless the owner has given the node to be dialled. Whether it does.
+    /// Ends the plan `serial`, unless its node was given to [`Hub::dial`]. Returns whether the plan has ended.
     pub(crate) fn give_up(&mut self, node_id: NodeId, serial: u64) -> bool {
         match self.dial_of(node_id, serial) {
             Some(dial) if dial.is_given => false,

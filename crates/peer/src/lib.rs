@@ -1,34 +1,32 @@
-//! Node-to-node connections: nodes find each other, greet, stay in touch and reconnect.
+//! Node-to-node connections: discovery, handshakes, failure detection and reconnection.
 //!
-//! What it owns: the listener for peers, a connection to every host of `discovery.hosts` and to every node
-//! that it is given or hears of, and the table of who is alive. What it leaves out: what a payload means
-//! and clusters beyond their id. It never imports Raft, commands or the keyspace.
+//! The crate owns the listener for peers, a connection to every host of `discovery.hosts` and to every node that is a member or was
+//! introduced by a peer, and the table of live peers. Payloads are opaque to it, and it knows only the id of a cluster. Its user is called
+//! the *owner*. It never imports Raft, commands or the keyspace.
 //!
 //! One connection's life:
-//! 1. The `dialer` follows a plan ([`dialling`]): it resolves a name, connects, and hands the stream to
-//!    `connection`; or the `listener` accepts a stream and does the same. `transport` adds TLS in between.
-//! 2. `connection` feeds a [`session::Session`] with bytes and ticks and writes what it says. The side
-//!    that dialled greets first ([`greeting::Greeting`], in a [`frame`]).
-//! 3. The session judges the greeting for itself: version, oneself, stranger. The [`hub`] judges it
-//!    against the other connections by its [`directory`]: duplicates, restarts, copied data folders.
-//! 4. The owner gets [`Event::Greeted`] with the first connection of a peer on which both sides have admitted
-//!    each other. The others that are alive are introduced to it and it to them, so that nodes which know
-//!    only one host in common find each other.
+//! 1. The `dialer` follows a plan ([`dialling`]): it resolves a name, connects, and hands the stream to `connection`; or the `listener`
+//!    accepts a stream and does the same. `transport` adds TLS in between.
+//! 2. `connection` feeds a [`session::Session`] with bytes and ticks and writes its output. The dialling side sends its handshake first
+//!    ([`greeting::Greeting`], in a [`frame`]).
+//! 3. The session checks the handshake for another version, a connection to itself and another cluster. The [`hub`] checks it against its
+//!    [`directory`] for duplicates, restarts and copied data directories.
+//! 4. The owner gets [`Event::Greeted`] with the first connection of a peer on which both sides have admitted each other. The new peer and
+//!    the live peers are introduced to each other, so that nodes which know only one host in common find each other.
 //! 5. Pings go both ways all the time ([`session::ping_period`]); [`Peers::send`] queues payloads, an [`outbox`] frames them, long ones in
 //!    [`parts`], and [`Event::Payload`] delivers them.
-//! 6. The connection ends for a [`HangUp`]. If payloads may be lost with it, or it was the last one of the
-//!    peer, the owner gets [`Event::Lost`], at both ends. The plan waits for its [`backoff`] and starts over.
+//! 6. The connection ends for a [`HangUp`]. If payloads may be lost with it, or it was the last one of the peer, the owner gets
+//!    [`Event::Lost`], at both ends. The plan waits for its [`backoff`] and starts over.
 //!
-//! Decisions ([`session`], [`hub`], [`directory`], [`dialling`], [`outbox`], [`backoff`], what is logged how
-//! often) are functions of what they are handed, the time included; a simulation drives them as it likes. Only
-//! `shared` reads clocks, and only `listener`, `dialer`, `transport`, `connection` and `sender` touch sockets.
+//! Decisions ([`session`], [`hub`], [`directory`], [`dialling`], [`outbox`], [`backoff`], the rate of log lines) are deterministic and
+//! take the time as an argument, so the simulator can drive them. Only `shared` reads clocks, and only `listener`, `dialer`, `transport`,
+//! `connection` and `sender` touch sockets.
 //!
-//! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`],
-//! [`CONNECTIONS_LIMIT`], [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`],
-//! [`directory::INCARNATIONS_LIMIT`], [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`], [`hub::FOREIGN_LIMIT`],
-//! [`gate::PROOFS_LIMIT`].
+//! Limits: [`frame::PAYLOAD_LIMIT`], [`frame::UNGREETED_PAYLOAD_LIMIT`], [`SEND_LIMIT`], [`SEND_QUEUE_LIMIT`], [`CONNECTIONS_LIMIT`],
+//! [`hub::UNGREETED_LIMIT`], [`session::GREETING_TIMEOUT`], [`directory::PEERS_LIMIT`], [`directory::INCARNATIONS_LIMIT`],
+//! [`hub::DIALLED_LIMIT`], [`hub::LEARNED_LIMIT`], [`hub::FOREIGN_LIMIT`], [`gate::PROOFS_LIMIT`].
 
-/// Logs at a level that is known only when it runs.
+/// Logs at a level that is chosen at run time.
 macro_rules! log_at {
     ($level:expr, $($rest:tt)*) => {
         match $level {

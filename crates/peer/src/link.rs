@@ -1,4 +1,4 @@
-//! What pings tell about a connection: how long a round trip takes, and how far the clocks are apart.
+//! The round-trip time and the clock offset of a connection, as measured by pings.
 
 use std::time::Duration;
 
@@ -6,14 +6,14 @@ use base::Timestamp;
 
 /// How many of the latest pings the clock offset is chosen from.
 const SAMPLES: usize = 8;
-/// A slower round trip says too little about the peer's clock.
+/// A slower round trip gives too imprecise a reading of the peer's clock.
 const CLOCK_RTT_MAX: Duration = Duration::from_secs(1);
 
 /// The measurements of one connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     smoothed: Option<Duration>,
-    /// The latest, as a ring: round trip and offset.
+    /// A ring of the latest round-trip times and offsets.
     samples: [Option<(Duration, i64)>; SAMPLES],
     count: usize,
     /// The peer's wall clock, and the monotonic clock here at about that time.
@@ -21,8 +21,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// Takes in a ping that was sent at `sent_at` by this node's wall clock and answered at `answered_at`
-    /// by the peer's, `rtt` of this node's monotonic clock ago.
+    /// Records a ping that was sent at `sent_at` by this node's wall clock, was answered at `answered_at` by the peer's, and took `rtt`.
     pub fn measured(&mut self, rtt: Duration, sent_at: Timestamp, answered_at: Timestamp) {
         let half = i128::try_from(rtt.as_millis() / 2).unwrap_or(i128::MAX);
         let apart = i128::from(answered_at.millis()) - i128::from(sent_at.millis()) - half;
@@ -51,7 +50,7 @@ impl Link {
         self.clock.map(|(wall, at)| (wall, now.saturating_sub(at)))
     }
 
-    /// The mean of the round trips, each weighing an eighth of what came before (RFC 6298).
+    /// The moving average of the round-trip times, in which each new one weighs an eighth (RFC 6298).
     pub fn smoothed_rtt(&self) -> Option<Duration> {
         self.smoothed
     }
@@ -62,8 +61,8 @@ impl Link {
         self.samples[last % SAMPLES].map(|(rtt, _)| rtt)
     }
 
-    /// How many milliseconds the peer's wall clock is ahead: as the fastest of the latest round trips
-    /// tells it, because it has the least room for error (RFC 5905, section 10).
+    /// How many milliseconds the peer's wall clock is ahead, according to the fastest recent round trip, which has the smallest error (RFC
+    /// 5905, section 10).
     pub fn clock_offset_ms(&self) -> Option<i64> {
         self.samples
             .iter()

@@ -23,10 +23,10 @@ use crate::transport::Transport;
 /// How many accepted connections may be open; at most a tenth of the limit of open files, so that the log keeps its share.
 pub const CONNECTIONS_LIMIT: usize = 1024;
 
-/// How long accepting rests after it failed, because this process has no file descriptor left, say.
+/// The pause after a failed accept, for example when the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Accepts until the node stops. One connection's trouble is its own.
+/// Accepts connections until the node stops. An error of one connection does not affect the others.
 pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     let mut stop = shared.stop.subscribe();
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -84,7 +84,7 @@ pub(crate) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
     }
 }
 
-/// Linux passes on what befell the connection that would have been accepted (accept(2), "Error handling").
+/// Whether the error concerns only the pending connection. Linux reports such errors from accept (accept(2), "Error handling").
 fn is_of_connection(error: &io::Error) -> bool {
     use io::ErrorKind as K;
     matches!(
@@ -100,17 +100,16 @@ fn is_of_connection(error: &io::Error) -> bool {
     )
 }
 
-/// So much may wait in the kernel that was not sent yet. What is written there can no longer be overtaken.
+/// The limit on unsent bytes in the kernel's socket buffer, where urgent payloads can no longer overtake them.
 #[cfg(target_os = "linux")]
 const UNSENT_MOST: u32 = 64 * 1024;
 
-/// Sets what all connections between nodes have: nothing waits for more to come, and little waits where it is
-/// out of reach.
+/// Sets the socket options of all peer connections: no Nagle delay, and a small buffer of unsent bytes.
 pub(crate) fn tune(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
     if let Err(error) = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MOST) {
-        // Not every kernel knows it, and all works without: what is urgent then waits for more.
+        // Not every kernel has this option. Without it, urgent payloads only wait longer.
         debug!(error = error.to_string(), "cannot set TCP_NOTSENT_LOWAT");
     }
     Ok(())
@@ -170,7 +169,7 @@ fn locked(strangers: &Mutex<Strangers>) -> MutexGuard<'_, Strangers> {
         .expect("nothing panics while it holds the lock")
 }
 
-/// Refuses a connection for which there is no room, in one write that may fail.
+/// Refuses a connection beyond the limit, in one write that may fail.
 fn turn_away(stream: TcpStream, remote: SocketAddr, why: &Refusal) {
     let mut bytes = Vec::new();
     frame::encode(&mut bytes, Kind::REFUSED, &why.message().encode());

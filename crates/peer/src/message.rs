@@ -1,6 +1,6 @@
-//! The messages that follow a greeting, but for payloads, which are opaque.
+//! The protocol messages after the handshake, except payloads, which are opaque.
 //!
-//! What follows the fields of a message is of newer minor versions and is ignored.
+//! Bytes after the fields of a message belong to newer minor versions and are ignored.
 
 use base::field::{DecodeError, Fields};
 use base::layout::{Decoded, Layout, Plain, Unversioned, require};
@@ -39,26 +39,24 @@ pub struct Pong {
 layout!(Pong { ping, answered_at });
 impl Unversioned for Pong {}
 
-/// Says why the sender ends the connection, to a node that it does not want to be connected to. The
-/// same in all major versions.
+/// Reports why the sender refuses the receiver and closes the connection. The encoding is the same in all major versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// For programs: [`Refusal::code`](crate::Refusal::code).
+    /// The [`Refusal::code`](crate::Refusal::code).
     pub code: u16,
-    /// For people.
+    /// A human-readable reason.
     pub text: String,
 }
 
 layout!(Refused { code as "code of a refusal", text as "text of a refusal": Reason });
 impl Unversioned for Refused {}
 
-/// Says why the sender ends the connection, when nobody is to blame. Nothing follows it, so whoever reads
-/// it has read all that was sent on that connection.
+/// Reports why the sender closes the connection without an error. It is the last frame, so its reader has received all others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Goodbye {
-    /// For programs: [`HangUp::goodbye_code`](crate::HangUp::goodbye_code).
+    /// The [`HangUp::goodbye_code`](crate::HangUp::goodbye_code).
     pub code: u16,
-    /// For people.
+    /// A human-readable reason.
     pub text: String,
 }
 
@@ -75,22 +73,22 @@ impl Goodbye {
     }
 }
 
-/// Corrects the greeting of its sender.
+/// Updates the data in the sender's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// The cluster that the sender belongs to by now.
+    /// The cluster that the sender has joined.
     pub cluster_id: ClusterId,
 }
 
 layout!(Update { cluster_id as "cluster id" });
 impl Unversioned for Update {}
 
-/// Another peer of the sender that is alive: somebody to get in touch with.
+/// A live peer of the sender, which the receiver should dial.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Introduction {
-    /// The peer.
+    /// The id of that peer.
     pub node_id: NodeId,
-    /// What it advertises.
+    /// The address that the peer advertises.
     pub address: HostAddr,
 }
 
@@ -107,7 +105,7 @@ pub fn encode_introductions(introductions: &[Introduction]) -> Vec<u8> {
     out
 }
 
-/// Reads what [`encode_introductions`] writes.
+/// Decodes the output of [`encode_introductions`].
 ///
 /// # Errors
 /// [`DecodeError`].
@@ -173,7 +171,7 @@ impl Layout<'_, HostAddr> for Plain {
     }
 }
 
-// A refusal reaches a node that has not greeted yet.
+// A refusal must fit into a frame before the handshake.
 const _: () = assert!(TEXT_LIMIT + 4 <= UNGREETED_PAYLOAD_LIMIT);
 
 #[cfg(test)]

@@ -1,16 +1,16 @@
-//! What is worth a line in the log when the same thing fails again and again.
+//! Limits the rate of log lines about repeated failures.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// How long failures of one kind go without a line.
+/// The interval between log lines about failures with the same cause.
 pub(crate) const REMINDER: Duration = Duration::from_secs(30);
 
-/// How long a failure of another kind has to wait for its line.
+/// The minimum time before a failure with another cause is logged.
 const CHANGE: Duration = Duration::from_secs(5);
 
-/// A run of failures: the first is told, then one every [`REMINDER`], and one of another kind soon.
+/// A run of failures. The first is logged, then one every [`REMINDER`], and one with another cause after [`CHANGE`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outage {
     running: Option<Running>,
@@ -25,7 +25,7 @@ struct Running {
 }
 
 impl Outage {
-    /// Takes in one more failure. Whether it is worth telling.
+    /// Records a failure. Returns whether to log it.
     pub(crate) fn failed(&mut self, now: Duration, why: &str) -> bool {
         let Some(running) = &mut self.running else {
             self.running = Some(Running {
@@ -46,14 +46,14 @@ impl Outage {
         tell
     }
 
-    /// How many failures there were since when, while they last.
+    /// The number of failures in the current run, and when it began.
     pub(crate) fn running(&self) -> Option<(u64, Duration)> {
         self.running
             .as_ref()
             .map(|running| (running.failures, running.since))
     }
 
-    /// Takes in a success, and says what [`Outage::running`] did.
+    /// Ends the run after a success, and returns its last [`Outage::running`].
     pub(crate) fn ended(&mut self) -> Option<(u64, Duration)> {
         let running = self.running();
         self.running = None;
@@ -61,9 +61,8 @@ impl Outage {
     }
 }
 
-/// Outages of those who connect and never become peers, by their addresses: a stranger that dials every two
-/// seconds, or a probe. However many there are, they cause at most [`Strangers::LINES`] lines in each
-/// [`Strangers::SPAN`].
+/// The failures, by address, of connections that never complete a handshake: for example a node of another cluster that dials every two
+/// seconds, or a health probe. Together they cause at most [`Strangers::LINES`] log lines in each [`Strangers::SPAN`].
 #[derive(Debug, Default)]
 pub(crate) struct Strangers {
     outages: HashMap<IpAddr, Outage>,
@@ -72,21 +71,21 @@ pub(crate) struct Strangers {
 }
 
 impl Strangers {
-    /// Of lines.
+    /// The most log lines per span.
     pub(crate) const LINES: u32 = 50;
 
-    /// Of time.
+    /// The period to which the limit on log lines applies.
     pub(crate) const SPAN: Duration = Duration::from_secs(10);
 
-    /// How many addresses are remembered; beyond that all are forgotten, and the limit of lines has to do.
+    /// The most addresses that are remembered. Beyond that all are forgotten, and only the limit on lines applies.
     const ADDRESSES: usize = 1024;
 
-    /// Takes in a connection from an address. Whether it is worth telling.
+    /// Records a connection from an address. Returns whether to log it.
     pub(crate) fn accepted(&mut self, now: Duration, from: IpAddr) -> bool {
         !self.outages.contains_key(&from) && self.take_line(now)
     }
 
-    /// Takes in that a connection ended before a greeting. Whether it is worth telling.
+    /// Records a connection that ended before its handshake. Returns whether to log it.
     pub(crate) fn failed(&mut self, now: Duration, from: IpAddr, why: &str) -> bool {
         if self.outages.len() == Strangers::ADDRESSES && !self.outages.contains_key(&from) {
             self.outages.clear();
@@ -94,7 +93,7 @@ impl Strangers {
         self.outages.entry(from).or_default().failed(now, why) && self.take_line(now)
     }
 
-    /// Takes in that somebody at that address has greeted.
+    /// Forgets the failures of an address that has completed a handshake.
     pub(crate) fn greeted(&mut self, from: IpAddr) {
         self.outages.remove(&from);
     }

@@ -1,9 +1,9 @@
-//! What waits to be written to one connection.
+//! The send queue of one connection.
 //!
-//! Payloads wait as they are until there is room ahead of the stream, and are framed then: what the session
-//! says in between goes ahead of all of them that wait, so a ping is behind [`AHEAD`] bytes at most, however
-//! much is queued. Urgent payloads are framed before all others, and between the parts of a long one. It knows no
-//! sockets: a driver writes [`Outbox::slices`] and says how much with [`Outbox::advance`].
+//! Payloads stay unframed until fewer than [`AHEAD`] framed bytes wait to be written. The session's own frames skip the unframed payloads,
+//! so a ping waits behind about [`AHEAD`] bytes at most, however long the queue is. Urgent payloads are framed before all others, and
+//! between the parts of a long one. The outbox has no socket: a driver writes [`Outbox::slices`] and reports its progress with
+//! [`Outbox::advance`].
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -17,40 +17,39 @@ use crate::status::SEND_QUEUE_LIMIT;
 /// Payloads are framed while less than this waits to be written.
 pub const AHEAD: usize = 64 * 1024;
 
-/// The most bytes that an urgent payload may have: what is longer takes its turn.
+/// The maximum size of an urgent payload. A longer one is queued as an ordinary payload.
 pub const URGENT_LIMIT: usize = 16 * 1024;
 
-/// How much may wait to be written before the other side is taken for one that asks for answers and does not
-/// read them: [`Outbox::is_unread`].
+/// With more unwritten bytes, the peer is assumed to send requests without reading the replies: [`Outbox::is_unread`].
 const UNREAD_LIMIT: usize = AHEAD + PART_SIZE + 1024 * 1024;
 
-/// How much urgent payloads may go over the limit of the queue.
+/// The bytes by which urgent payloads may exceed the limit of the queue.
 const URGENT_ROOM: usize = 1024 * 1024;
 
-/// Payloads up to this size are copied behind each other; larger ones are written from where they are.
+/// Payloads up to this size are copied into a shared chunk; larger ones are written without a copy.
 const COPIED: usize = 4 * 1024;
 
-/// How large a chunk of copied frames grows.
+/// The maximum size of a chunk of copied frames.
 const CHUNK: usize = 64 * 1024;
 
 /// How many chunks one write takes at most.
 pub const SLICES: usize = 64;
 
-/// What a payload counts in a queue beyond its bytes, so that empty ones are bounded too.
+/// The queue cost of a payload beyond its bytes, so that the number of empty ones is bounded too.
 const OVERHEAD: usize = 64;
 
-/// What a payload of that length counts in a queue. A very long one leaves space for heartbeats and for the requests of
-/// other clients, but not for a second one.
+/// The queue cost of a payload of that length. A very long payload leaves space for heartbeats and for the requests of other clients, but
+/// not for a second very long one.
 pub fn cost(length: usize) -> usize {
     length.min(SEND_QUEUE_LIMIT / 4 * 3) + OVERHEAD
 }
 
-/// Whether a queue that holds so much by [`cost`] takes one more payload: up to [`SEND_QUEUE_LIMIT`].
+/// Whether a queue whose total [`cost`] is `queued` can accept a payload of that length within [`SEND_QUEUE_LIMIT`].
 pub fn has_room(queued: usize, length: usize) -> bool {
     queued.saturating_add(cost(length)) <= SEND_QUEUE_LIMIT
 }
 
-/// The same for an urgent payload, which has some room beyond that.
+/// Like [`has_room`], for an urgent payload, which has some extra space.
 pub fn has_urgent_room(queued: usize, length: usize) -> bool {
     queued.saturating_add(cost(length)) <= SEND_QUEUE_LIMIT + URGENT_ROOM
 }
@@ -60,7 +59,7 @@ pub fn has_urgent_room(queued: usize, length: usize) -> bool {
 pub struct Payload {
     head: Vec<u8>,
     tail: Bytes,
-    /// Its sender bounds how many such there are, so it does not fill the queue for others.
+    /// The sender bounds the number of such payloads, so they do not count toward the queue's limit.
     pub(crate) is_owed: bool,
 }
 
@@ -74,7 +73,7 @@ impl Payload {
         }
     }
 
-    /// What it counts in a queue.
+    /// The payload's queue cost.
     pub(crate) fn cost(&self) -> usize {
         if self.is_owed { 0 } else { cost(self.len()) }
     }
@@ -103,11 +102,11 @@ pub struct Outbox {
     written: usize,
     /// Framed and not yet written, in bytes.
     total: usize,
-    /// Not yet framed.
+    /// Urgent payloads that are not yet framed.
     urgent: VecDeque<Vec<u8>>,
     payloads: VecDeque<Payload>,
     cutting: Option<Cutting>,
-    /// By [`cost`]: what was framed since it was last asked.
+    /// The [`cost`] of the payloads that were framed since [`Outbox::take_framed_cost`].
     framed_cost: usize,
     /// An empty chunk to be used again.
     spare: Vec<u8>,
@@ -133,7 +132,7 @@ impl Chunk {
 /// A long payload, of which some parts are framed.
 #[derive(Debug)]
 struct Cutting {
-    /// What is left of its head and its tail. No part spans both.
+    /// The unframed rest of its head and its tail. No part spans both.
     rest: [Bytes; 2],
     length: usize,
     cost: usize,
@@ -261,22 +260,22 @@ impl Outbox {
         self.total
     }
 
-    /// Whether nothing waits: what is not framed yet waits only behind what is.
+    /// Whether the outbox is empty. Payloads stay unframed only while framed bytes wait.
     pub fn is_empty(&self) -> bool {
         self.total == 0
     }
 
-    /// Whether so much waits that the other side cannot be reading.
+    /// Whether so many bytes wait that the peer cannot be reading.
     pub fn is_unread(&self) -> bool {
         self.total > UNREAD_LIMIT
     }
 
-    /// By [`cost`], the payloads that were framed since the last call: they are in the queue no more.
+    /// The [`cost`] of the payloads that were framed since the last call, and so have left the queue.
     pub fn take_framed_cost(&mut self) -> usize {
         std::mem::take(&mut self.framed_cost)
     }
 
-    /// Fills slices with what is to be written next, and says how many.
+    /// Fills `slices` with the next bytes to write, and returns the number of slices used.
     pub fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>; SLICES]) -> usize {
         let mut skip = self.written;
         let mut count = 0;
@@ -288,7 +287,7 @@ impl Outbox {
         count
     }
 
-    /// Notes that so many bytes were written.
+    /// Notes that `wrote` bytes were written.
     ///
     /// # Panics
     /// When that is more than [`Outbox::slices`] held.
@@ -313,7 +312,7 @@ impl Outbox {
         self.frame_payloads();
     }
 
-    /// Takes out up to so many bytes, for a driver that has them carried by other means than writes.
+    /// Removes and returns up to `most` bytes, for a driver without a socket.
     pub fn take(&mut self, most: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(most.min(self.total));
         let mut skip = self.written;
@@ -332,7 +331,7 @@ mod tests {
     use super::*;
     use crate::frame::{Decoder, PAYLOAD_LIMIT};
 
-    /// The kinds and the lengths of all frames that come out in pieces of that size.
+    /// The kinds and payloads of all frames, taken out in pieces of that size.
     fn frames(outbox: &mut Outbox, piece: usize) -> Vec<(Kind, Vec<u8>)> {
         let mut decoder = Decoder::new();
         let mut frames = Vec::new();

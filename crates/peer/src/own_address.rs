@@ -1,18 +1,17 @@
 //! Which addresses are certainly this node's own.
 //!
-//! A node that cannot reach its own address, because a firewall or a translation of addresses is between, would
-//! otherwise never know itself in the list of hosts. Only addresses count that no other process can have:
-//! - the very address that this node listens on;
-//! - where it listens on all addresses of a family: its port, and an address of that family that is this
-//!   machine's. The system gives that port on any of these addresses to nobody else.
+//! A node that cannot reach its own address, because a firewall or NAT is in between, would otherwise never recognize itself in the list
+//! of hosts. Only addresses count that no other process can have:
+//! - the exact address that this node listens on;
+//! - where it listens on all addresses of a family: its port, and an address of that family that is this machine's. The system gives that
+//!   port on any of these addresses to no other process.
 //!
-//! A node that listens on one address knows nothing of the others: on each of them, loopback or not, another node may
-//! listen on the same port. The address that a node advertises proves nothing either: several may advertise
-//! that of one proxy.
+//! A node that listens on one address can conclude nothing about the others: on each of them, loopback or not, another node may listen on
+//! the same port. The address that a node advertises proves nothing either: several nodes may advertise the same proxy.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-/// Whether a connection to that address could lead to none but the node that listens on `bound`.
+/// Whether a connection to that address can only lead to the node that listens on `bound`.
 pub(crate) fn is_own(bound: SocketAddr, address: SocketAddr) -> bool {
     if address.port() != bound.port() {
         return false;
@@ -23,8 +22,8 @@ pub(crate) fn is_own(bound: SocketAddr, address: SocketAddr) -> bool {
             && is_of_this_machine(address.ip()))
 }
 
-/// Whether an interface of this machine has the address. The system is asked which address it would send from to
-/// that one: for an address of its own, and for no other, that is the same. Nothing is sent.
+/// Whether an interface of this machine has the address. The kernel is asked for the source address of a route to it, which is the same
+/// address only if it is local. Nothing is sent.
 fn is_of_this_machine(ip: IpAddr) -> bool {
     if ip.is_loopback() || ip.is_unspecified() {
         return true;
@@ -65,7 +64,7 @@ mod tests {
             assert!(own("0.0.0.0:7", address), "{address}");
         }
         assert!(own("[::]:7", "[::1]:7"));
-        // Of another port, of another family, and of a network for documentation (RFC 5737).
+        // Another port, another family, and a network for documentation (RFC 5737).
         for other in ["127.0.0.1:8", "[::1]:7", "192.0.2.1:7"] {
             assert!(!own("0.0.0.0:7", other), "{other}");
         }
@@ -73,7 +72,7 @@ mod tests {
 
     #[test]
     fn the_address_of_an_interface_is_of_this_machine() {
-        // Where there is no other interface than the loopback, there is nothing to ask for.
+        // The check is skipped on a machine with only a loopback interface.
         let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         if socket.connect("192.0.2.1:9").is_ok() {
             let ip = socket.local_addr().expect("connected").ip();

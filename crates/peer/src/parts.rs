@@ -1,24 +1,24 @@
-//! Payloads that are too long for one frame: cut into parts by who sends, joined by who receives.
+//! Payloads that are too long for one frame: the sender splits them into parts, and the receiver joins those.
 //!
-//! Frames of other kinds may stand between two parts, so a long payload holds up no ping. Payloads never mix:
-//! the parts of one come without another payload between them, so payloads keep their order.
+//! Frames of other kinds may come between two parts, so a long payload holds up no ping. Payloads never mix: the parts of one come without
+//! another payload between them, so payloads keep their order.
 //!
 //! | frame | payload |
 //! | --- | --- |
 //! | [`Kind::FIRST_PART`](crate::frame::Kind::FIRST_PART) | length of the whole, 4 bytes, little-endian; then its first bytes, at least one |
-//! | [`Kind::NEXT_PART`](crate::frame::Kind::NEXT_PART) | more bytes of it, at least one; the whole has come when its length is reached |
+//! | [`Kind::NEXT_PART`](crate::frame::Kind::NEXT_PART) | more bytes of it, at least one; the payload is complete when its length is reached |
 //!
-//! A length that is announced allocates nothing; only bytes that came do.
+//! Memory is allocated for received bytes only, never for an announced length.
 
 use crate::frame::PAYLOAD_LIMIT;
 use crate::hang_up::HangUp;
 use crate::status::SEND_LIMIT;
 
-/// A payload that is longer is cut into parts of this many bytes: little enough that a ping behind one is not
-/// late on a slow link, and enough that headers and checksums cost nothing.
+/// A longer payload is split into parts of this size: small enough that a ping behind one is not late on a slow link, and large enough
+/// that headers and checksums are negligible.
 pub const PART_SIZE: usize = 128 * 1024;
 
-/// The bytes before those of the payload in a first part.
+/// The size of the length field in a first part.
 pub const LENGTH_LEN: usize = 4;
 
 const _: () = assert!(PART_SIZE + LENGTH_LEN <= PAYLOAD_LIMIT);
@@ -27,14 +27,14 @@ const _: () = assert!(SEND_LIMIT <= u32::MAX as usize);
 /// Joins the parts that come on one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Joiner {
-    /// What came of the payload that is on its way.
+    /// The bytes received so far of the current payload.
     bytes: Vec<u8>,
     /// Its length; 0 when there is none.
     total: usize,
 }
 
 impl Joiner {
-    /// That no payload is on its way, as it has to be when another begins.
+    /// Fails if a payload is incomplete. Call it when another payload begins.
     pub(crate) fn check_idle(&self) -> Result<(), HangUp> {
         match self.total {
             0 => Ok(()),
@@ -42,7 +42,7 @@ impl Joiner {
         }
     }
 
-    /// Takes in a first part.
+    /// Starts a payload with its first part.
     pub(crate) fn first(&mut self, part: &[u8]) -> Result<(), HangUp> {
         self.check_idle()?;
         let Some((length, bytes)) = part.split_first_chunk::<LENGTH_LEN>() else {
@@ -59,7 +59,7 @@ impl Joiner {
         self.add(bytes)
     }
 
-    /// Takes in another part, and gives the whole if that was the last.
+    /// Adds a further part, and returns the payload after the last one.
     pub(crate) fn next(&mut self, part: &[u8]) -> Result<Option<Vec<u8>>, HangUp> {
         if part.len() > self.total - self.bytes.len() {
             return Err(HangUp::Protocol("fragment does not match the payload"));
@@ -78,7 +78,7 @@ impl Joiner {
         }
         let length = self.bytes.len() + bytes.len();
         if length > self.bytes.capacity() {
-            // Doubles, and ends with exactly the room of the whole.
+            // The capacity doubles, and ends at exactly the payload's length.
             let room = (2 * length).min(self.total);
             self.bytes.reserve_exact(room - self.bytes.len());
         }
@@ -86,7 +86,7 @@ impl Joiner {
         Ok(())
     }
 
-    /// The room that was made, in bytes: at most twice what came.
+    /// The allocated capacity in bytes: at most twice the received bytes.
     pub(crate) fn room(&self) -> usize {
         self.bytes.capacity()
     }

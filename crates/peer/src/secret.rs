@@ -1,20 +1,19 @@
-//! The secret that the nodes of a cluster share, and how both sides of a connection show that they know it.
+//! The secret that the nodes of a cluster share, and how both sides of a connection prove that they know it.
 //!
-//! 1. The side that dialled greets, with a nonce.
-//! 2. The other answers with a nonce of its own ([`Kind::CHALLENGE`]).
-//! 3. The side that dialled sends its proof ([`Kind::PROOF`]); only then is its greeting believed.
-//! 4. The other sends its proof and its greeting, and the side that dialled checks them in turn.
+//! 1. The dialling side sends its handshake, with a nonce.
+//! 2. The accepting side answers with a nonce of its own ([`Kind::CHALLENGE`]).
+//! 3. The dialling side sends its proof ([`Kind::PROOF`]); only then is its handshake trusted.
+//! 4. The accepting side sends its proof and its handshake, and the dialling side checks them in turn.
 //!
-//! A proof is the HMAC-SHA256, under the secret, of the other side's nonce and one's own greeting as it stands on the wire. So
-//! what was overheard is of no use later. Whoever dials gets nothing from which the secret could be guessed, unless it knows
-//! it. A greeting says whom it is for, where that is known, so that nobody who has got the address of a member that is gone can pass
-//! it on to another one.
+//! A proof is the HMAC-SHA256, under the secret, of the other side's nonce and the sender's encoded handshake. So a recorded proof cannot
+//! be replayed. A dialler that does not know the secret gets no data from which to guess it. A handshake names its receiver, if that is
+//! known, so a process at the address of a former member cannot relay it to another member.
 //!
 //! While the secret is changed, a node accepts a second one, and answers with the one that the other side has used. While a first one is
 //! added, it also accepts nodes without any.
 //!
-//! What follows the greetings is neither signed nor encrypted, and the hosts of the configuration are greeted whoever they are: this
-//! keeps out who can reach the port, not who stands between two nodes, or at an address of that list.
+//! Traffic after the handshake is neither signed nor encrypted, and any process at a configured host gets a handshake. So the secret keeps
+//! out clients that can reach the port, but not a man in the middle, or a process at a configured address.
 
 use std::fmt;
 
@@ -27,14 +26,14 @@ use crate::gate::Gate;
 use crate::greeting::{Greeting, GreetingError, NONCE_LEN, Nonce, Side};
 use crate::hang_up::{HangUp, Refusal};
 
-/// The bytes of a proof.
+/// The size of a proof.
 pub(crate) const PROOF_LEN: usize = 32;
 
-/// What all nodes of a cluster know and nobody else. It is not shown.
+/// The key that all nodes of a cluster share. `Debug` does not print it.
 #[derive(Clone)]
 pub struct Secret {
     key: Hmac<Sha256>,
-    /// Also accepted from nodes that dial.
+    /// A second key that is also accepted from nodes that dial.
     other: Option<Hmac<Sha256>>,
     usage: Usage,
 }
@@ -44,19 +43,19 @@ pub struct Secret {
 pub enum Usage {
     /// On every connection.
     Required,
-    /// It dials with the secret, and also accepts nodes without one.
+    /// The node dials with the secret, and also accepts nodes without one.
     Preferred,
-    /// It dials without the secret, and accepts both.
+    /// The node dials without the secret, and accepts nodes with or without it.
     Accepted,
 }
 
 impl Secret {
-    /// Of a text, which can be guessed if it is short.
+    /// Creates a secret from a text, which can be guessed if it is short.
     pub fn new(text: &str) -> Secret {
         Secret::of_bytes(text.as_bytes())
     }
 
-    /// Of a key, or of the digest of a password.
+    /// Creates a secret from a key, or from the digest of a password.
     pub fn of_bytes(bytes: &[u8]) -> Secret {
         let key = Hmac::new_from_slice(bytes).expect("a key of HMAC has any length");
         Secret {
@@ -71,14 +70,13 @@ impl Secret {
         Secret { usage, ..self }
     }
 
-    /// Also accepts nodes that dial with that one.
+    /// Also accepts nodes that dial with the secret `other`.
     pub fn or(self, other: Option<&str>) -> Secret {
         let other = other.map(|text| Secret::new(text).key);
         Secret { other, ..self }
     }
 
-    /// The nonce of a connection: whoever does not know the secret cannot foresee it, and it never comes again,
-    /// because each process has a `run_nonce` of its own.
+    /// The nonce of a connection. It is unpredictable without the secret, and never repeats, because each process has its own `run_nonce`.
     pub fn nonce(&self, run_nonce: u64, connection: ConnectionId) -> Nonce {
         let mut mac = self.key.clone();
         mac.update(&run_nonce.to_le_bytes());
@@ -115,16 +113,16 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// One side's part in that, for one connection. Where neither side uses a secret, the [`Gate`] decides.
+/// One side's state of the authentication, for one connection. If neither side uses a secret, the [`Gate`] decides.
 #[derive(Debug)]
 pub(crate) struct Guard {
     secret: Option<Secret>,
     gate: Gate,
     /// The nonce of the other side, once it is known.
     theirs: Option<Nonce>,
-    /// This side's greeting as it was sent.
+    /// This side's handshake as it was sent.
     greeted: Vec<u8>,
-    /// What waits for its other half: who accepted has the greeting, who dialled the proof.
+    /// The message that awaits verification: the peer's handshake on the accepting side, the peer's proof on the dialling side.
     kept: Vec<u8>,
 }
 
@@ -144,7 +142,7 @@ impl Guard {
         self.secret.is_some() || self.gate.is_proved()
     }
 
-    /// Appends the greeting of this side, and the proof before it where the other waits for one.
+    /// Appends this side's handshake, preceded by a proof if the peer expects one.
     pub(crate) fn greet(&mut self, own: &Greeting, out: &mut Vec<u8>) {
         let mut own = own.clone();
         own.nonce.take_if(|_| self.secret.is_none());
@@ -165,10 +163,10 @@ impl Guard {
         }
     }
 
-    /// Takes in what comes before the other side is believed, and answers it. Gives the other's greeting once it is proved.
+    /// Handles and answers a frame that arrives before the peer is authenticated. Returns the peer's handshake once it is proved.
     ///
     /// # Errors
-    /// The reason to hang up.
+    /// The reason to close the connection.
     pub(crate) fn take_in(
         &mut self,
         own: &Greeting,
@@ -225,7 +223,7 @@ impl Guard {
     }
 }
 
-/// Takes as long whatever the proof is.
+/// Verifies a proof in constant time.
 fn check(expected: &Hmac<Sha256>, proof: &[u8]) -> Result<(), HangUp> {
     let checked = expected.clone().verify_slice(proof);
     checked.map_err(|_| HangUp::Refused(Refusal::OtherSecret))

@@ -72,7 +72,8 @@ impl Sender {
     }
 }
 
-/// Outside of a runtime it asks the kernel directly, because a stalled runtime does not learn that a full socket has drained.
+/// The write half of a socket. Outside of a runtime it writes to the kernel directly, because a stalled runtime does not learn that a full
+/// socket has drained.
 pub(crate) struct Socket(pub(crate) OwnedWriteHalf);
 
 impl AsyncWrite for Socket {

@@ -1,22 +1,21 @@
-//! The protocol of one connection, without the connection: bytes, ticks and the time go in; bytes,
-//! inputs for the owner and reasons to hang up come out.
+//! The protocol state machine of one connection. Its inputs are bytes, ticks and the time; its outputs are bytes, [`Input`]s for the
+//! owner, and reasons to disconnect.
 //!
-//! 1. The side that dialled sends its greeting.
-//! 2. The other judges it, after both have shown that they know the [`secret`](crate::secret) or passed the [`gate`](crate::gate).
-//!    It answers with its own greeting, or with a refusal, and hangs up. To itself
-//!    and to a node of another cluster it shows its greeting before it hangs up, so that the dialling side learns whom it reached.
-//! 3. The side that dialled judges that in the same way. It is greeted now, and says so with its first ping.
-//!    With that the other is as well; until then it sends no payload, because a side that dialled may still
-//!    turn away, as from a duplicate, and then reads nothing.
-//! 4. Each side pings the other every [`ping_period`] and answers its pings. Payloads, updates and introductions
-//!    flow both ways.
-//! 5. Either side ends it with a goodbye, a refusal, or nothing at all when it is beyond words.
+//! 1. The dialling side sends its handshake.
+//! 2. The accepting side checks it, after both have proved the [`secret`](crate::secret) or passed the [`gate`](crate::gate). It answers
+//!    with its own handshake, or refuses and disconnects. To itself and to a node of another cluster it sends its handshake before it
+//!    disconnects, so that the dialling side learns which node it has reached.
+//! 3. The dialling side checks that handshake in the same way, and confirms the connection with its first ping. Until then the accepting
+//!    side sends no payload, because the dialling side may still close the connection unread, for example as a duplicate.
+//! 4. Each side pings the other every [`ping_period`] and answers its pings. Payloads, updates and introductions flow both ways.
+//! 5. Either side ends the connection with a goodbye, a refusal, or without a message after an error.
 //!
-//! Invariants: nothing but a greeting, a refusal or a goodbye is understood before the greeting;
-//! a greeting comes once; the owner is asked ([`Input::Introduced`]) before a peer counts as greeted, and
-//! nothing of that peer is read until it has answered; [`Input::Confirmed`] comes before all else of it.
+//! Invariants:
+//! - Before the handshake, only authentication frames, a refusal or a goodbye are accepted. The handshake comes once.
+//! - The owner is asked ([`Input::Introduced`]) before a peer is admitted, and no further frame is read until it has answered.
+//! - [`Input::Confirmed`] precedes all later inputs.
 //!
-//! It runs on whatever carries bytes: it knows no sockets and no clock, and equal calls have equal results.
+//! A session is deterministic: it has no socket and no clock.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -35,10 +34,10 @@ use crate::message::{self, Goodbye, Introduction, Ping, Pong, Refused, Update};
 use crate::parts::Joiner;
 use crate::secret::{Guard, Secret};
 
-/// How long a connection may last without a greeting.
+/// The timeout for the handshake.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How many pings may wait for their answers and still be measured; the answers to older ones are not.
+/// The most unanswered pings that are tracked. The answers to older ones are not measured.
 const MEASURED_PINGS: usize = 64;
 
 /// How long a peer may be silent.
@@ -46,33 +45,33 @@ pub fn silence_limit(heartbeat: Duration) -> Duration {
     3 * heartbeat + Duration::from_secs(1)
 }
 
-/// How often a peer is pinged: four times before its silence is noticed. More often would tell nothing
-/// sooner, and be most of what an idle cluster does.
+/// The ping interval: four pings per silence limit. More would not detect a failure sooner, and would dominate the work of an idle
+/// cluster.
 pub fn ping_period(heartbeat: Duration) -> Duration {
     silence_limit(heartbeat) / 4
 }
 
-/// The first multiple of the period after `now`. All connections of a node ping in the same moments, so that it, and whoever
-/// answers, wakes once for all of them.
+/// The first multiple of the period after `now`. All connections of a node ping at the same moments, so that the node and its peers wake
+/// once for all of them.
 fn next_multiple(period: Duration, now: Duration) -> Duration {
     let period = period.as_micros().max(1);
     Duration::from_micros(((now.as_micros() / period + 1) * period) as u64)
 }
 
-/// What a peer did that concerns the owner of its session.
+/// An event of the peer that the session's owner must handle.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// It greeted and there is nothing to refuse it for here. The owner calls [`Session::admit`] or hangs up.
+    /// The peer's handshake has passed the session's checks. The owner must call [`Session::admit`] or disconnect.
     Introduced(Box<Greeting>),
-    /// It admitted this side in turn: from now on payloads may be sent. It comes once, after the admission.
+    /// The peer has admitted this side too, so payloads may be sent from now on. It comes once, after the admission.
     Confirmed,
-    /// It sent this.
+    /// The peer sent this payload.
     Payload(Vec<u8>),
-    /// It says that it belongs to this cluster by now.
+    /// The peer has joined this cluster.
     ClusterId(ClusterId),
-    /// It knows these others.
+    /// The peer introduces these other nodes.
     Introductions(Vec<Introduction>),
-    /// It answered a ping: [`Session::link`] has changed.
+    /// The peer answered a ping, so [`Session::link`] has changed.
     Measured,
 }
 
@@ -81,7 +80,7 @@ enum Phase {
     Ungreeted {
         until: Duration,
     },
-    /// The owner was asked.
+    /// The session waits for the owner's answer to [`Input::Introduced`].
     Introduced,
     /// This side admitted the other, which has not shown yet that it admitted this one.
     Admitted,
@@ -91,7 +90,7 @@ enum Phase {
 /// One side of one connection.
 #[derive(Debug)]
 pub struct Session {
-    /// What this side says of itself; its cluster id is the current one.
+    /// This side's handshake, with the current cluster id.
     own: Greeting,
     guard: Guard,
     heartbeat: Duration,
@@ -99,11 +98,11 @@ pub struct Session {
     decoder: Decoder,
     joiner: Joiner,
     out: Vec<u8>,
-    /// The cluster id that the other side was told.
+    /// The cluster id that was last sent to the peer.
     told: Option<ClusterId>,
-    /// The cluster id that the other side told.
+    /// The cluster id that the peer has sent.
     theirs: Option<ClusterId>,
-    /// The other side's greeting, once it has passed [`Session::judge`].
+    /// The peer's handshake, once it has passed [`Session::judge`].
     other: Option<Box<Greeting>>,
     /// See [`Session::check_keys`].
     is_tolerated: bool,
@@ -115,15 +114,15 @@ pub struct Session {
 }
 
 impl Session {
-    /// Of a connection that was made just now; `own` is what this side says of itself. There is no secret.
+    /// Creates the session of a new connection without a secret. `own` is this side's handshake.
     pub fn new(own: Greeting, heartbeat: Duration, now: Moment) -> Session {
         Session::with_secret(own, None, heartbeat, now)
     }
 
-    /// As [`Session::new`], with whom knows the secret alone.
+    /// As [`Session::new`], but admits only a peer that knows the secret.
     ///
     /// # Panics
-    /// If there is a secret and the greeting has no nonce, [`Secret::nonce`] of this connection.
+    /// If there is a secret and the handshake has no nonce, [`Secret::nonce`] of this connection.
     pub fn with_secret(
         own: Greeting,
         secret: Option<Secret>,
@@ -177,34 +176,33 @@ impl Session {
         self.guard.greet(&self.own, &mut self.out);
     }
 
-    /// Where bytes that come are to be appended; then [`Session::received`] is called.
+    /// The buffer to append received bytes to. Call [`Session::received`] afterwards.
     pub fn read_buffer(&mut self) -> &mut Vec<u8> {
         self.decoder.read_buffer()
     }
 
-    /// Takes bytes that came, where a driver has them at hand already; then [`Session::poll`] is called.
+    /// Copies received bytes into the session. Call [`Session::poll`] afterwards.
     pub fn feed(&mut self, bytes: &[u8], now: Moment) {
         self.decoder.extend(bytes);
         self.received(now);
     }
 
-    /// Notes that bytes came; then [`Session::poll`] is called.
+    /// Notes that bytes have arrived. Call [`Session::poll`] afterwards.
     pub fn received(&mut self, now: Moment) {
         self.last_heard = now.monotonic;
     }
 
-    /// The next thing that the peer did; `None` when more bytes are needed, or while the owner owes an
-    /// answer to [`Input::Introduced`].
+    /// The next event of the peer; `None` when more bytes are needed, or until the owner has answered [`Input::Introduced`].
     ///
     /// # Errors
-    /// The reason to hang up: [`Session::farewell`] is called, and nothing else.
+    /// The reason to disconnect. Only [`Session::farewell`] may be called afterwards.
     pub fn poll(&mut self, now: Moment) -> Result<Option<Input>, HangUp> {
         loop {
             let limit = match self.phase {
                 Phase::Ungreeted { .. } => UNGREETED_PAYLOAD_LIMIT,
                 Phase::Introduced => return Ok(None),
                 Phase::Admitted if self.own.side == Side::Dialled => {
-                    // Who accepts greets only whom it has admitted.
+                    // The accepting side sends its handshake only after it has admitted this side.
                     self.phase = Phase::Greeted;
                     return Ok(Some(Input::Confirmed));
                 }
@@ -314,8 +312,15 @@ impl Session {
             }
             return Err(refused);
         }
+        if theirs.is_unsupported_release() {
+            return Err(HangUp::Refused(Refusal::OldRelease {
+                address: theirs.advertised.clone(),
+                version: theirs.version.clone(),
+                node_id: theirs.node_id,
+            }));
+        }
         if let Some(expected) = theirs.to.filter(|to| *to != self.own.node_id) {
-            // Somebody may have passed on what was for another node. If it was a mistake, the other learns who is here.
+            // The handshake may have been meant for another node and relayed. If it was a mistake, the peer learns this node's id.
             self.greet();
             let found = self.own.node_id;
             return Err(HangUp::OtherNode { expected, found });
@@ -351,7 +356,7 @@ impl Session {
             && [self.own.hosts_hash, only_this].contains(&theirs.hosts_hash)
     }
 
-    /// Whether the ping was sent lately enough to be measured.
+    /// Measures a round trip. Returns false if the ping is too old to be tracked.
     fn measure(&mut self, pong: Pong, now: Moment) -> Result<bool, HangUp> {
         if pong.ping.sequence > self.sequence {
             return Err(HangUp::Protocol("unsolicited pong"));
@@ -374,10 +379,10 @@ impl Session {
         Ok(false)
     }
 
-    /// Takes the peer in: the answer to [`Input::Introduced`].
+    /// Admits the peer, as the answer to [`Input::Introduced`].
     ///
     /// # Panics
-    /// When there was none.
+    /// If no such input is pending.
     pub fn admit(&mut self, now: Moment) {
         assert_eq!(
             self.phase,
@@ -396,10 +401,10 @@ impl Session {
         }
     }
 
-    /// Judges a peer that has proved nothing by the current keys: the cluster may have got a password since the handshake.
+    /// Checks a peer that has proved nothing against the current keys: the cluster may have got a password since the handshake.
     ///
     /// # Errors
-    /// The reason to hang up.
+    /// The reason to disconnect.
     pub fn check_keys(&mut self, keys: impl FnOnce() -> Keys) -> Result<(), HangUp> {
         if let Some(peer) = &self.other
             && !(self.is_tolerated || self.guard.is_proved())
@@ -409,10 +414,10 @@ impl Session {
         Ok(())
     }
 
-    /// This node belongs to that cluster by now; the peer is told, at once or when it has greeted.
+    /// Records the cluster that this node has joined, and announces it to the peer, now or after the handshake.
     ///
     /// # Errors
-    /// The peer is a stranger.
+    /// The peer belongs to another cluster.
     pub fn set_cluster_id(&mut self, cluster_id: ClusterId) -> Result<(), HangUp> {
         self.own.cluster_id = Some(cluster_id);
         self.check_cluster(None)?;
@@ -431,7 +436,7 @@ impl Session {
         }
     }
 
-    /// Tells the peer of others.
+    /// Introduces other nodes to the peer.
     ///
     /// # Panics
     /// For more than [`message::INTRODUCTIONS_LIMIT`].
@@ -454,11 +459,11 @@ impl Session {
         self.last_heard + silence_limit(self.heartbeat)
     }
 
-    /// Pings, and notices what did not come in time. A tick that comes more than a heartbeat late, because
-    /// this process was stopped or the machine was too busy, holds that time against nobody.
+    /// Sends a ping if one is due, and checks the timeouts. If the tick is more than a heartbeat late, because this process was paused or
+    /// starved, that delay does not count as the peer's silence.
     ///
     /// # Errors
-    /// The reason to hang up.
+    /// The reason to disconnect.
     pub fn tick(&mut self, now: Moment) -> Result<(), HangUp> {
         let late = now.monotonic.saturating_sub(self.deadline());
         match self.phase {
@@ -494,8 +499,8 @@ impl Session {
         self.waiting.push_back((ping, now.monotonic));
     }
 
-    /// Says why this side hangs up, where the other would want to know. Returns whether it does: then the
-    /// words should arrive before the connection is closed.
+    /// Queues the reason for disconnecting, if it is useful to the peer. Returns whether there is output that should arrive before the
+    /// connection is closed.
     pub fn farewell(&mut self, why: &HangUp) -> bool {
         match why {
             HangUp::Refused(refusal) => {
@@ -511,7 +516,7 @@ impl Session {
                 }
                 frame::encode(&mut self.out, Kind::REFUSED, &message.encode());
             }
-            // Its greeting waits for the side that dialled.
+            // The output still holds the handshake for the dialling side.
             HangUp::Myself => return !self.out.is_empty(),
             _ => {
                 let Some(code) = why.goodbye_code() else {
@@ -528,7 +533,7 @@ impl Session {
         true
     }
 
-    /// Why the other side closing the connection now ends it.
+    /// The reason to report if the peer closes the connection now.
     pub fn closed(&self) -> HangUp {
         if self.decoder.is_inside_frame() {
             HangUp::Truncated
@@ -537,12 +542,12 @@ impl Session {
         }
     }
 
-    /// What is to be sent, whole frames; empty afterwards.
+    /// Removes and returns the whole frames that are to be sent.
     pub fn take_output(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.out)
     }
 
-    /// What pings have told.
+    /// The ping measurements.
     pub fn link(&self) -> &Link {
         &self.link
     }
@@ -552,13 +557,13 @@ impl Session {
         matches!(self.phase, Phase::Admitted | Phase::Greeted)
     }
 
-    /// Whether [`Input::Confirmed`] came.
+    /// Whether [`Input::Confirmed`] was returned.
     pub fn is_greeted(&self) -> bool {
         self.phase == Phase::Greeted
     }
 
-    /// The room that this side has made for what comes, in bytes: at most 64 KiB, twice the frame and twice the
-    /// parts of a payload that came and were not given yet, and what the latest large frame took.
+    /// The capacity of the receive buffers, in bytes: at most 64 KiB, plus twice the received bytes of an incomplete frame and payload,
+    /// plus the buffer of the latest large frame.
     pub fn room(&self) -> usize {
         self.decoder.room() + self.joiner.room()
     }

@@ -1,11 +1,10 @@
-//! What the tasks of this crate share: the hub, the mail of connections, the clocks.
+//! The state that the tasks of this crate share: the hub, the mailboxes of connections, and the clocks.
 //!
-//! Everything that decides is a method of [`Hub`] or of a session; here the hub is locked, and its effects are
-//! carried out: events, mail for the tasks of connections, tasks that dial. The lock is never held over an
-//! await, nor while the owner's `on_event` runs.
+//! [`Hub`] and the sessions make all decisions. This module locks the hub and performs its effects: it delivers events, fills mailboxes
+//! and spawns dial tasks. The lock is never held over an await, nor while the owner's `on_event` runs.
 //!
-//! Events come from the tasks alone, which share one thread: that is what keeps them in order. What other
-//! threads may call ([`Peers`](crate::Peers)) has no event among its effects.
+//! Only the tasks emit events, and they share one thread, which keeps the events in order. The methods that other threads may call
+//! ([`Peers`](crate::Peers)) emit none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -36,11 +35,11 @@ pub(crate) struct Shared {
     pub(crate) secret: Option<Secret>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) tls: Option<Tls>,
-    /// Where this node listens.
+    /// The address of this node's listener.
     pub(crate) bound: SocketAddr,
     pub(crate) stop: watch::Sender<bool>,
     pub(crate) changed: watch::Sender<u64>,
-    /// How many run.
+    /// The number of running tasks.
     pub(crate) tasks: watch::Sender<usize>,
     runtime: Handle,
     /// The time for which the tasks have run.
@@ -55,7 +54,7 @@ struct State {
     mailboxes: BTreeMap<ConnectionId, Mailbox>,
 }
 
-/// How others reach the task of a connection.
+/// The channel to the task of a connection.
 struct Mailbox {
     mail: Mail,
     bell: Arc<Notify>,
@@ -64,26 +63,25 @@ struct Mailbox {
     sender: Option<Arc<Mutex<Sender>>>,
 }
 
-/// What the task of a connection is asked to do.
+/// The pending instructions and payloads for the task of a connection.
 #[derive(Default)]
 pub(crate) struct Mail {
     pub(crate) hang_up: Option<HangUp>,
     pub(crate) cluster_id: Option<ClusterId>,
     pub(crate) introductions: Vec<Vec<Introduction>>,
     pub(crate) payloads: VecDeque<outbox::Payload>,
-    /// Those that overtake others.
+    /// Payloads that overtake the others.
     pub(crate) urgent: VecDeque<Vec<u8>>,
 }
 
-/// What the task of a connection holds.
+/// The connection task's end of its mailbox.
 pub(crate) struct Ends {
     pub(crate) id: ConnectionId,
-    /// What this node says of itself.
+    /// This node's handshake.
     pub(crate) greeting: Greeting,
-    /// Rings when there is mail.
+    /// Notified when there is mail.
     pub(crate) bell: Arc<Notify>,
-    /// By [`outbox::cost`], the payloads in the mail and those that were taken out and are not framed; who
-    /// frames one subtracts it.
+    /// The [`outbox::cost`] of the unframed payloads, in the mailbox and in the outbox. The task subtracts a payload when it is framed.
     pub(crate) queued: Arc<AtomicUsize>,
 }
 
@@ -120,12 +118,12 @@ impl Shared {
             .expect("nothing panics while it holds the lock")
     }
 
-    /// Looks something up in the table of peers.
+    /// Runs `look` on the table of peers.
     pub(crate) fn with_directory<T>(&self, look: impl FnOnce(&Directory) -> T) -> T {
         look(self.state().hub.directory())
     }
 
-    /// Has the hub decide something and carries out the effects.
+    /// Runs `decide` on the hub, and performs the effects.
     pub(crate) fn with_hub<T>(
         self: &Arc<Self>,
         decide: impl FnOnce(&mut Hub, &mut Vec<Effect>) -> T,
@@ -164,7 +162,7 @@ impl Shared {
         decided
     }
 
-    /// Now.
+    /// The current wall and monotonic time.
     pub(crate) fn moment(&self) -> Moment {
         let wall = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
@@ -203,7 +201,7 @@ impl Shared {
         });
     }
 
-    /// Makes the ends of a new connection. [`Shared::deregister`] takes them back.
+    /// Registers a new connection and creates its mailbox. [`Shared::deregister`] removes both.
     pub(crate) fn register(self: &Arc<Self>, side: Side) -> Ends {
         self.with_state(|state, effects| {
             let id = state.hub.open(side, effects);
@@ -263,7 +261,7 @@ impl Shared {
         }
     }
 
-    /// Forgets a connection that ended, and gives what mail was left.
+    /// Removes a connection that has ended, and returns its unprocessed mail.
     pub(crate) fn deregister(self: &Arc<Self>, id: ConnectionId, why: &HangUp) -> Mail {
         let mailbox = self.with_state(|state, effects| {
             state.hub.ended(id, why, effects);
@@ -287,7 +285,7 @@ impl Shared {
         self.queue(to, payload.into(), is_urgent, false)
     }
 
-    /// The same; with `is_owed`, even if the queue is full.
+    /// Queues a payload; with `is_owed`, even if the queue is full.
     pub(crate) fn queue(
         &self,
         to: NodeId,
@@ -320,7 +318,7 @@ impl Shared {
             true => mail.urgent.push_back(payload.joined()),
             false => mail.payloads.push_back(payload),
         }
-        // Who has payloads in the mail was told of the first and takes all of them.
+        // The task was notified of the first payload in its mailbox, and takes all of them at once.
         let bell = was_empty.then(|| Arc::clone(&mailbox.bell));
         drop(guard);
         if let Some(bell) = bell {
@@ -336,7 +334,7 @@ impl Shared {
         }
     }
 
-    /// Has all tasks end.
+    /// Makes all tasks end.
     pub(crate) fn stop(self: &Arc<Self>) {
         self.with_hub(|hub, _| hub.stop());
         self.write_all(|mail| mail.hang_up = Some(HangUp::Stopping));

@@ -1,4 +1,4 @@
-//! What a node says of itself, and what it tells its owner about the others.
+//! The public data types: this node's identity and configuration, and the events and statuses of its peers.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -11,38 +11,37 @@ use crate::gate::Keyring;
 use crate::secret::Secret;
 use crate::transport::Tls;
 
-/// What this node tells of itself in its greetings.
+/// The identity that this node sends in its handshakes.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
-    /// Of the data folder.
+    /// The id that is stored in the data directory.
     pub node_id: NodeId,
-    /// Of the process: drawn at random at each start, so that a node knows itself from a process that
-    /// runs on a copy of its data folder.
+    /// A random number for each start, by which a node distinguishes itself from a process that runs on a copy of its data directory.
     pub run_nonce: u64,
-    /// Of the data folder.
+    /// The start count of the data directory.
     pub incarnation: Incarnation,
-    /// Of the data folder.
+    /// The history of the data directory, which reveals an old copy.
     pub lineage: Lineage,
-    /// Of the data folder; [`Peers::set_cluster_id`](crate::Peers::set_cluster_id) sets it later.
+    /// The stored cluster id; [`Peers::set_cluster_id`](crate::Peers::set_cluster_id) sets it later.
     pub cluster_id: Option<ClusterId>,
-    /// Shown to people: 1 to 255 bytes without control characters.
+    /// The display name: 1 to 255 bytes without control characters.
     pub name: String,
-    /// What others dial to reach this node.
+    /// The address at which other nodes reach this one.
     pub advertised: HostAddr,
-    /// Of Piccolo: at most 64 bytes without control characters.
+    /// The version of Piccolo: at most 64 bytes without control characters.
     pub version: String,
 }
 
-/// How nodes find each other and how they notice that one is gone.
+/// The settings for discovery, authentication and failure detection.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Each of them is dialled, for ever, unless it turns out to be this node.
+    /// The hosts to dial. Each is dialled forever, unless it turns out to be this node.
     pub hosts: Vec<HostAddr>,
-    /// How often a peer is pinged. One that is silent for three of them and a second is hung up on.
+    /// The heartbeat interval. A peer that is silent for three intervals plus a second is disconnected.
     pub heartbeat: Duration,
-    /// What the nodes of the cluster know and nobody else.
+    /// The cluster's shared secret, if it has one.
     pub secret: Option<Secret>,
-    /// For connections without the secret and without TLS. With `None`, whoever makes one is a peer.
+    /// The keys for connections without the secret and without TLS. With `None`, all such connections are admitted.
     pub keyring: Option<Keyring>,
     /// `None`: plaintext only.
     pub tls: Option<Tls>,
@@ -53,35 +52,35 @@ impl Config {
     pub const DEFAULT_HEARTBEAT: Duration = Duration::from_millis(100);
 }
 
-/// What happens to peers, in order for each of them: `Greeted`, any number of `Joined` and `Payload`, `Lost`.
-/// Nothing comes between `Lost` and the next `Greeted`.
+/// An event of a peer. For each peer the order is: `Greeted`, any number of `Joined` and `Payload`, `Lost`. No event comes between `Lost`
+/// and the next `Greeted`.
 ///
-/// A payload that was sent since the latest `Greeted` arrives once, unless `Lost` comes. `Lost` comes at both
-/// ends: to the one that sent and to the one that waits for what was sent.
+/// A payload that was sent since the latest `Greeted` arrives exactly once, unless `Lost` follows. Both the sender and the receiver get
+/// `Lost`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A peer has greeted: it can be sent to.
+    /// The handshake with a peer is complete, so payloads can be sent to it.
     Greeted(PeerStatus),
-    /// A peer that had none when it greeted belongs to a cluster by now.
+    /// A peer that had no cluster at its handshake has joined one.
     Joined {
-        /// The peer.
+        /// The peer that has joined.
         node_id: NodeId,
         /// Its cluster.
         cluster_id: ClusterId,
     },
-    /// A connection of a peer is gone, and with it what was sent of late, either way, may be: it may or may not
-    /// have arrived. If the peer is alive by another connection, `Greeted` follows at once.
+    /// A connection to a peer has ended, so recent payloads in both directions may be lost. If the peer is alive through another
+    /// connection, `Greeted` follows at once.
     Lost {
-        /// The peer.
+        /// The peer of that connection.
         node_id: NodeId,
-        /// For people.
+        /// A human-readable reason.
         why: String,
     },
-    /// A peer sent this.
+    /// A payload has arrived.
     Payload {
-        /// The peer.
+        /// The sender.
         from: NodeId,
-        /// What its [`Peers::send`](crate::Peers::send) was given.
+        /// The bytes that the sender passed to [`Peers::send`](crate::Peers::send).
         bytes: Vec<u8>,
     },
 }
@@ -89,9 +88,9 @@ pub enum Event {
 /// Whether a peer can be sent to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// At least one connection is greeted.
+    /// At least one connection has completed its handshake.
     Alive,
-    /// It was alive once.
+    /// The peer was alive before, and has no connection now.
     Lost,
 }
 
@@ -105,28 +104,28 @@ impl fmt::Display for PeerState {
     }
 }
 
-/// A node that has greeted this one at least once.
+/// A node that has completed a handshake with this one at least once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Of its data folder.
+    /// The id that is stored in the peer's data directory.
     pub node_id: NodeId,
-    /// Of its process.
+    /// A random number that identifies the peer's process.
     pub run_nonce: u64,
-    /// Of its data folder.
+    /// The start count of the peer's data directory.
     pub incarnation: Incarnation,
-    /// The cluster that it says it belongs to.
+    /// The cluster that the peer claims to belong to.
     pub cluster_id: Option<ClusterId>,
     /// [`HostAddr::list_hash`] of its `discovery.hosts`.
     pub hosts_hash: u64,
-    /// Shown to people; no control characters.
+    /// The display name; no control characters.
     pub name: String,
-    /// What it advertises.
+    /// The address that the peer advertises.
     pub address: HostAddr,
-    /// The other end of the connection that it greeted on last.
+    /// The remote address of the connection with the latest handshake.
     pub remote: Option<SocketAddr>,
     /// The version of Piccolo that it runs; no control characters.
     pub version: String,
-    /// Whether it can be sent to.
+    /// Whether the peer is connected.
     pub state: PeerState,
     /// The smoothed round-trip time of pings; `None` until one was answered and while it is lost.
     pub rtt: Option<Duration>,
@@ -137,28 +136,28 @@ pub struct PeerStatus {
     pub clock_offset_ms: Option<i64>,
 }
 
-/// A host of `discovery.hosts` and how dialling it goes.
+/// A host of `discovery.hosts`, with its dial state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostStatus {
-    /// As configured.
+    /// The address as configured.
     pub host: HostAddr,
-    /// How dialling it goes.
+    /// The result of the latest attempt.
     pub state: HostState,
 }
 
-/// How dialling a host goes.
+/// The dial state of a host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostState {
-    /// A connection is being made or has not been greeted yet.
+    /// A connection is being made, or its handshake is incomplete.
     Dialling,
     /// The latest attempt failed, or its connection ended; the next follows within two seconds.
     Failed {
-        /// For people.
+        /// A human-readable reason.
         why: String,
     },
-    /// This node greeted there. Two hosts may lead to the same node.
+    /// The handshake with that node has succeeded. Two hosts may lead to the same node.
     Greeted(NodeId),
-    /// It is this node itself; it is not dialled any more.
+    /// The host is this node itself, and is no longer dialled.
     IsSelf,
 }
 
@@ -174,13 +173,13 @@ impl fmt::Display for HostState {
     }
 }
 
-/// Why a payload was not taken. None of it was sent.
+/// Why a payload was not queued. No part of it was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SendError {
-    /// The peer has no greeted connection, or has said that it stops.
+    /// The peer has no confirmed connection, or has announced that it stops.
     #[error("the peer is not connected")]
     NotConnected,
-    /// The peer takes its messages more slowly than they are sent.
+    /// The peer reads its messages more slowly than they are sent.
     #[error("the peer's send queue is full ({SEND_QUEUE_LIMIT} bytes)")]
     QueueFull,
     /// The payload is longer than [`SEND_LIMIT`].

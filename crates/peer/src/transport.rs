@@ -1,8 +1,9 @@
-//! What carries a connection: TCP, or mutual TLS over it. Both use the same port.
+//! The byte stream of a connection: TCP, or mutual TLS over it. Both use the same port.
 //!
-//! The accepting side tells them apart by the first three bytes, which as the length of a frame would exceed
-//! [`UNGREETED_PAYLOAD_LIMIT`](crate::frame::UNGREETED_PAYLOAD_LIMIT). For the same reason a node without TLS hangs up on a TLS
-//! handshake at once, and an optional dialler then dials again in plaintext. A rejected certificate never leads to plaintext.
+//! The accepting side distinguishes them by the first three bytes, which as the length of a frame would exceed
+//! [`UNGREETED_PAYLOAD_LIMIT`](crate::frame::UNGREETED_PAYLOAD_LIMIT). For the same reason a node without TLS closes the connection at a
+//! TLS handshake at once, and a dialler for which TLS is optional then dials again in plaintext. A rejected certificate never leads to
+//! plaintext.
 
 use std::io::{self, Cursor};
 use std::sync::Arc;
@@ -27,9 +28,9 @@ const READ_BYTES: usize = 64 << 10;
 /// Mutual TLS between nodes.
 #[derive(Clone, Debug)]
 pub struct Tls {
-    /// Loaded for peers.
+    /// The certificates for peer connections.
     pub certificates: tls::Certificates,
-    /// Otherwise nodes without TLS are served in plaintext.
+    /// Whether peers without TLS are refused. Otherwise they are served in plaintext.
     pub is_required: bool,
 }
 
@@ -77,8 +78,8 @@ impl Transport {
         Ok(Transport::of_tls(stream))
     }
 
-    /// Meanwhile the connection counts towards [`UNGREETED_LIMIT`](crate::hub::UNGREETED_LIMIT), so that stalled handshakes
-    /// cannot keep real peers out.
+    /// Runs the accepting side of the TLS handshake, if the peer starts one. Meanwhile the connection counts towards
+    /// [`UNGREETED_LIMIT`](crate::hub::UNGREETED_LIMIT), so that stalled handshakes cannot keep real peers out.
     pub(crate) async fn accept(
         shared: &Arc<Shared>,
         stream: TcpStream,

@@ -3,9 +3,9 @@
 use std::io::Write;
 
 use anyhow::{Context, Result};
+use backup_store::{Location, Role, Store};
 use base::Timestamp;
 use cli::backup::{Archive, ArchiveArgs, RestorePoint, Verification};
-use objects::{Location, Role, Store};
 use runtime::Scratch;
 use runtime::archive_reader::{self as read, Point};
 use server::StatesFile;

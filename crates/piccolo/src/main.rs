@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use std::{io, thread};
 
 use anyhow::Context;
-use base::{Format, ShardId};
+use base::ShardId;
 use clap::Parser;
 use cli::admin::{self, Ended};
 use cli::import::{Origin, Transcoded};
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     if redis.is_some_and(|it| it.has_redis_name)
         && matches!(&words[1..], [it] if it == "--version" || it == "-v")
     {
-        let version = server::redis_version(Format::LATEST);
+        let version = server::REDIS_VERSION;
         println!(
             "Redis server v={version} piccolo={}",
             env!("CARGO_PKG_VERSION")

@@ -67,7 +67,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(8);
 pub(crate) fn run(
     mut config: Config,
     certificates: Option<&tls::Certificates>,
-    archive: Option<objects::Store>,
+    archive: Option<backup_store::Store>,
     threads: Option<NonZeroUsize>,
     config_file: String,
     stop: Stop,

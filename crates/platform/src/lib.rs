@@ -5,6 +5,7 @@
 mod clock;
 mod command_line;
 mod cpu;
+mod kernel_files;
 #[cfg(target_os = "macos")]
 mod macos;
 mod memory;

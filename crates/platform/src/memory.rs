@@ -1,13 +1,17 @@
 //! The memory of the machine and of the container.
 
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use crate::kernel_files;
+
+const V1_MOUNT: &str = "sys/fs/cgroup/memory";
+const V2_MOUNT: &str = "sys/fs/cgroup";
 
 /// The physical memory of the machine.
 pub fn ram_bytes() -> Option<u64> {
     cfg_select! {
         target_os = "macos" => crate::macos::ram_bytes(),
-        _ => total_bytes(&fs::read_to_string("/proc/meminfo").ok()?),
+        _ => total_bytes(&kernel_files::read(Path::new("/proc/meminfo"))?),
     }
 }
 
@@ -24,37 +28,38 @@ pub fn cgroup_limit_bytes() -> Option<u64> {
 }
 
 /// The lowest limit of the process's cgroup and its ancestors, in version 1 or 2. A container often has its own cgroup
-/// mounted as the root, so directories of the path may be missing. Version 1 reports the limit of those in `memory.stat`.
+/// mounted as the root, so directories of the path may be missing. In version 1, `memory.stat` has the lowest limit of all.
 fn cgroup_bytes(root: &Path) -> Option<u64> {
-    let cgroups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
+    let cgroups = kernel_files::read(&root.join("proc/self/cgroup"))?;
     let limits = cgroups.lines().filter_map(|line| {
         let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        // Each file, with the text that precedes the limit.
-        let (mount, files) = match controllers {
+        // The limits in this file of each cgroup, from the process's own upwards. `label` precedes the number.
+        let limits = |mount: &'static str, file: &'static str, label: &'static str| {
+            Path::new(path).ancestors().filter_map(move |cgroup| {
+                let file = PathBuf::from_iter([root, mount.as_ref(), cgroup, file.as_ref()]);
+                let text = kernel_files::read(&file)?;
+                let number = text.lines().find_map(|line| line.strip_prefix(label))?;
+                number.trim().parse::<u64>().ok()
+            })
+        };
+        if controllers.is_empty() {
             // Above `memory.high`, the kernel throttles the process almost to a halt.
-            "" => ("sys/fs/cgroup", [("memory.max", ""), ("memory.high", "")]),
-            _ if controllers.split(',').any(|name| name == "memory") => (
-                "sys/fs/cgroup/memory",
-                [
-                    ("memory.limit_in_bytes", ""),
-                    ("memory.stat", "hierarchical_memory_limit "),
-                ],
-            ),
-            _ => return None,
-        };
-        let limit = |cgroup, &(file, label)| {
-            let text = fs::read_to_string(root.join(mount).join(cgroup).join(file)).ok()?;
-            let number = text.lines().find_map(|line| line.strip_prefix(label))?;
-            number.trim().parse::<u64>().ok()
-        };
-        let lowest = |cgroup| files.iter().filter_map(|file| limit(cgroup, file)).min();
-        Path::new(path).ancestors().filter_map(lowest).min()
+            let [max, high] = ["memory.max", "memory.high"].map(|it| limits(V2_MOUNT, it, ""));
+            max.chain(high).min()
+        } else if controllers.split(',').any(|name| name == "memory") {
+            let lowest = limits(V1_MOUNT, "memory.stat", "hierarchical_memory_limit ").next();
+            lowest.or_else(|| limits(V1_MOUNT, "memory.limit_in_bytes", "").min())
+        } else {
+            None
+        }
     });
     limits.min()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn limit(files: &[(&str, &str)]) -> Option<u64> {

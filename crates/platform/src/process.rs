@@ -1,7 +1,10 @@
 //! CPU time and memory of processes and threads. The file formats are those of proc(5).
 
 use std::fs;
+use std::path::Path;
 use std::time::Duration;
+
+use crate::kernel_files;
 
 /// A process on this machine, by its id.
 #[derive(Clone, Copy, Debug)]
@@ -23,7 +26,7 @@ impl Process {
         cfg_select! {
             target_os = "macos" => crate::macos::resident_bytes(self.0),
             _ => {
-                let pages: u64 = self.read("statm")?.split(' ').nth(1)?.parse().ok()?;
+                let pages: u64 = self.read_often("statm")?.split(' ').nth(1)?.parse().ok()?;
                 Some(pages * rustix::param::page_size() as u64)
             }
         }
@@ -31,12 +34,12 @@ impl Process {
 
     /// The CPU time of all its threads.
     pub fn cpu_time(self) -> Option<CpuTime> {
-        CpuTime::parse(&self.read("stat")?)
+        CpuTime::parse(&self.read_often("stat")?)
     }
 
     /// The CPU time of its first thread.
     pub fn main_thread_time(self) -> Option<CpuTime> {
-        CpuTime::parse(&self.read(&format!("task/{}/stat", self.0))?)
+        CpuTime::parse(&self.read_often(&format!("task/{}/stat", self.0))?)
     }
 
     /// Whether the kernel is tearing it down. Its ports and locks are released only after its memory.
@@ -46,6 +49,14 @@ impl Process {
         let flags = stat_field(&stat, 9).and_then(|flags| flags.parse::<u64>().ok());
         matches!(stat_field(&stat, 3), Some("Z" | "X"))
             || flags.is_some_and(|flags| flags & PF_EXITING != 0)
+    }
+
+    /// As [`Process::read`], but keeps a file of this process open.
+    fn read_often(self, file: &str) -> Option<String> {
+        match self.0 == std::process::id() {
+            true => kernel_files::read(&Path::new("/proc/self").join(file)),
+            false => self.read(file),
+        }
     }
 
     fn read(self, file: &str) -> Option<String> {

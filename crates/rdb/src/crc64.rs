@@ -21,6 +21,32 @@ pub(crate) fn update(crc: u64, bytes: &[u8]) -> u64 {
     digest.finalize()
 }
 
+/// The checksum of bytes that arrive in small pieces. It batches them for the vector instructions.
+#[derive(Default)]
+pub(crate) struct Running {
+    /// Of the bytes before the batch.
+    crc: u64,
+    batch: Vec<u8>,
+}
+
+impl Running {
+    const BATCH_BYTES: usize = 8 << 10;
+
+    #[inline]
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        if self.batch.len() + bytes.len() <= Running::BATCH_BYTES {
+            self.batch.extend_from_slice(bytes);
+        } else {
+            self.crc = update(self.value(), bytes);
+            self.batch.clear();
+        }
+    }
+
+    pub(crate) fn value(&self) -> u64 {
+        update(self.crc, &self.batch)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -28,6 +54,16 @@ mod tests {
     #[test]
     fn the_checksum_is_that_of_redis() {
         assert_eq!(update(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
+    }
+
+    #[test]
+    fn batching_keeps_the_checksum() {
+        let bytes: Vec<u8> = (0..30_000_u32).map(|it| (it * it / 7) as u8).collect();
+        for size in [1, 100, 8192, 8193] {
+            let mut running = Running::default();
+            bytes.chunks(size).for_each(|it| running.push(it));
+            assert_eq!(running.value(), update(0, &bytes));
+        }
     }
 
     #[test]

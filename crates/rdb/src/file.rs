@@ -26,6 +26,9 @@ use crate::{Corrupt, Medium, Overflow, STRING_BYTES_MAX, TypeTag, auxiliary};
 /// What is read at once at most, so that a length that lies takes no memory.
 const PIECE_BYTES: u64 = 64 << 10;
 
+/// A value up to this size is copied out of the buffer, which then need not grow again for the next one.
+const COPIED_BYTES_MAX: usize = 4 << 10;
+
 /// Once a value has an [`Overflow`], its nodes go there in batches of this size.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -123,7 +126,7 @@ pub struct File<R> {
     input: R,
     /// How much was read, and the checksum of that.
     offset: u64,
-    checksum: u64,
+    checksum: crc64::Running,
     has_checksum: bool,
     dialect: Dialect,
     db: u64,
@@ -165,7 +168,7 @@ impl<R: Read> File<R> {
         File {
             input,
             offset: 0,
-            checksum: 0,
+            checksum: crc64::Running::default(),
             has_checksum: true,
             dialect: Dialect::Shared,
             db: 0,
@@ -285,7 +288,7 @@ impl<R: Read> File<R> {
                     let value = match foreign.or(metadata) {
                         Some(foreign) => Err(foreign),
                         None if self.is_too_long => Err(Foreign::TooLong),
-                        None => Ok(std::mem::take(&mut self.found)),
+                        None => Ok(self.take_found()),
                     };
                     return Ok(Some(Part::Entry(Entry {
                         db: self.db,
@@ -301,7 +304,7 @@ impl<R: Read> File<R> {
     }
 
     fn finish(&mut self) -> Result<(), FileError> {
-        let checksum = self.checksum;
+        let checksum = self.checksum.value();
         if self.has_checksum {
             let told = u64::from_le_bytes(self.array()?);
             if told != 0 && told != checksum {
@@ -324,55 +327,56 @@ impl<R: Read> File<R> {
         self.is_too_long = false;
     }
 
+    /// What was read, with space for a footer, so that sealing does not move it.
+    fn take_found(&mut self) -> Vec<u8> {
+        if self.found.len() > COPIED_BYTES_MAX {
+            self.found.reserve_exact(crate::FOOTER_BYTES);
+            return std::mem::take(&mut self.found);
+        }
+        let mut value = Vec::with_capacity(self.found.len() + crate::FOOTER_BYTES);
+        value.extend_from_slice(&self.found);
+        value
+    }
+
+    /// Whether so many more bytes are to be kept.
+    #[inline]
+    fn keeps(&mut self, len: usize) -> bool {
+        if self.found.len() + len > self.value_bytes_max {
+            self.found = Vec::new();
+            self.is_too_long = true;
+        }
+        !self.is_too_long
+    }
+
     /// Reads bytes.
     fn pass(&mut self, len: u64) -> Result<(), FileError> {
         let mut left = len;
         while left > 0 {
             let piece = left.min(PIECE_BYTES) as usize;
-            if self.found.len() + piece > self.value_bytes_max {
-                self.found = Vec::new();
-                self.is_too_long = true;
-            }
-            let start = if self.is_too_long {
-                0
-            } else {
+            let start = if self.keeps(piece) {
                 self.found.len()
+            } else {
+                0
             };
             // Sealing a value must not move it.
             self.found
                 .reserve((start + piece + crate::FOOTER_BYTES).saturating_sub(self.found.len()));
             self.found.resize(start + piece, 0);
-            self.fill(start)?;
-            self.checksum = crc64::update(self.checksum, &self.found[start..]);
+            fill(&mut self.input, &mut self.offset, &mut self.found[start..])?;
+            self.checksum.push(&self.found[start..]);
             left -= piece as u64;
         }
         Ok(())
     }
 
-    /// Reads the input into `found` from `start` on. Unlike `read_exact`, it knows the offset at which the input fails.
-    fn fill(&mut self, mut start: usize) -> Result<(), FileError> {
-        while start < self.found.len() {
-            let read = match self.input.read(&mut self.found[start..]) {
-                Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
-                Err(source) => {
-                    let offset = self.offset;
-                    return Err(FileError::Read { offset, source });
-                }
-            };
-            if read == 0 {
-                return Err(self.corrupt("unexpected end of file"));
-            }
-            start += read;
-            self.offset += read as u64;
-        }
-        Ok(())
-    }
-
     fn array<const N: usize>(&mut self) -> Result<[u8; N], FileError> {
-        self.pass(N as u64)?;
-        Ok(*self.found.last_chunk().expect("so many were read"))
+        let mut array = [0; N];
+        fill(&mut self.input, &mut self.offset, &mut array)?;
+        self.checksum.push(&array);
+        if self.keeps(N) {
+            self.found.extend_from_slice(&array);
+        }
+        Ok(array)
     }
 
     fn byte(&mut self) -> Result<u8, FileError> {
@@ -666,6 +670,33 @@ impl<R: Read> File<R> {
             }
         }
     }
+}
+
+/// Fills `buffer`, and advances `offset`. Unlike `read_exact`, it knows the offset at which the input fails.
+#[inline]
+fn fill(input: &mut impl Read, offset: &mut u64, mut buffer: &mut [u8]) -> Result<(), FileError> {
+    while !buffer.is_empty() {
+        let read = match input.read(buffer) {
+            Ok(read) => read,
+            Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => 0,
+            Err(source) => {
+                return Err(FileError::Read {
+                    offset: *offset,
+                    source,
+                });
+            }
+        };
+        if read == 0 {
+            return Err(FileError::Corrupt {
+                offset: *offset,
+                reason: Corrupt("unexpected end of file"),
+            });
+        }
+        buffer = &mut buffer[read..];
+        *offset += read as u64;
+    }
+    Ok(())
 }
 
 /// The rest of a payload behind its key metadata.

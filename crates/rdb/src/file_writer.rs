@@ -10,7 +10,7 @@ use crate::{Flavor, Loss, Overflow, StreamState, TypeTag, Writer, auxiliary, crc
 /// A dump file that is being written, for the servers of one [`Flavor`]. They refuse one that has a key twice.
 pub struct FileWriter<W> {
     out: W,
-    checksum: u64,
+    checksum: crc64::Running,
     db: Option<u64>,
     flavor: Flavor,
     needs_redis_8: bool,
@@ -24,7 +24,7 @@ impl<W: Write> FileWriter<W> {
     pub fn new(out: W, flavor: Flavor) -> io::Result<FileWriter<W>> {
         let mut file = FileWriter {
             out,
-            checksum: 0,
+            checksum: crc64::Running::default(),
             db: None,
             flavor,
             needs_redis_8: false,
@@ -164,7 +164,7 @@ impl<W: Write> FileWriter<W> {
     /// See [`FileWriter::new`].
     pub fn finish(mut self) -> io::Result<W> {
         self.write(&[END])?;
-        self.write(&self.checksum.to_le_bytes())?;
+        self.write(&self.checksum.value().to_le_bytes())?;
         Ok(self.out)
     }
 
@@ -173,7 +173,7 @@ impl<W: Write> FileWriter<W> {
     /// # Errors
     /// See [`FileWriter::new`].
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checksum = crc64::update(self.checksum, bytes);
+        self.checksum.push(bytes);
         self.out.write_all(bytes)
     }
 }

@@ -39,6 +39,7 @@ pub use foreign::{Foreign, adopt, open_value};
 pub use form::has_field_ttls;
 pub use libraries::{read_libraries, write_libraries};
 pub use overflow::{Medium, Overflow};
+pub use pack::Element;
 pub use payload::{
     FOOTER_BYTES, NotAPayload, VERSION_READ, VERSION_WRITTEN, open, open_strict, seal, seal_oldest,
 };

@@ -13,44 +13,49 @@ const CORRUPT: Corrupt = Corrupt("a compressed string is malformed");
 /// Three bytes give at most this many.
 const BYTES_OF_THREE_MAX: usize = 264;
 
+/// Copies of up to this size move exactly this much where there is space, which needs no call. Later output overwrites the excess.
+const STRIDE: usize = 32;
+
 /// The string of that length that these bytes are.
 pub(crate) fn decompress(mut packed: &[u8], len: usize) -> Result<Vec<u8>, Corrupt> {
     if len > packed.len().saturating_mul(BYTES_OF_THREE_MAX / 3) {
         return Err(CORRUPT);
     }
-    let mut out = Vec::with_capacity(len);
-    let mut next = |count: usize| packed.split_off(..count).ok_or(CORRUPT);
-    while let Ok([control]) = next(1) {
-        let (high, low) = (control >> 5, usize::from(control & 0x1f));
+    let (mut out, mut end) = (vec![0; len], 0);
+    while let Some(&control) = packed.split_off_first() {
+        let (high, low) = (usize::from(control >> 5), usize::from(control & 0x1f));
         if high == 0 {
-            let literal = next(low + 1)?;
-            if out.len() + literal.len() > len {
-                return Err(CORRUPT);
+            let stride = packed.first_chunk::<STRIDE>();
+            let literal = packed.split_off(..low + 1).ok_or(CORRUPT)?;
+            let free = &mut out[end..];
+            match (stride, free.first_chunk_mut()) {
+                (Some(stride), Some(free)) => *free = *stride,
+                _ => (free.get_mut(..literal.len()).ok_or(CORRUPT)?).copy_from_slice(literal),
             }
-            out.extend_from_slice(literal);
+            end += literal.len();
             continue;
         }
-        let more = if high == 7 { next(1)?[0] } else { 0 };
-        let count = usize::from(high) + usize::from(more) + 2;
-        let distance = (low << 8 | usize::from(next(1)?[0])) + 1;
-        let start = out.len().checked_sub(distance).ok_or(CORRUPT)?;
-        if out.len() + count > len {
+        let mut next = || packed.split_off_first().map(|it| usize::from(*it));
+        let count = high + 2 + if high == 7 { next().ok_or(CORRUPT)? } else { 0 };
+        let distance = (low << 8 | next().ok_or(CORRUPT)?) + 1;
+        let start = end.checked_sub(distance).ok_or(CORRUPT)?;
+        if count <= distance.min(STRIDE) && end + STRIDE <= len {
+            out.copy_within(start..start + STRIDE, end);
+            end += count;
+            continue;
+        }
+        let last = end + count;
+        if last > len {
             return Err(CORRUPT);
         }
-        if distance >= count {
-            out.extend_from_within(start..start + count);
-        } else {
-            // What is copied may be part of the copy.
-            for at in start..start + count {
-                out.push(out[at]);
-            }
+        // What is copied may be part of the copy. It then repeats, so each step can take twice as much.
+        while end < last {
+            let step = (end - start).min(last - end);
+            out.copy_within(start..start + step, end);
+            end += step;
         }
     }
-    if out.len() == len {
-        Ok(out)
-    } else {
-        Err(CORRUPT)
-    }
+    if end == len { Ok(out) } else { Err(CORRUPT) }
 }
 
 #[cfg(test)]
@@ -66,6 +71,34 @@ mod tests {
         repeated.extend_from_slice(b"\x00b");
         assert_eq!(decompress(&repeated, 266).unwrap().last(), Some(&b'b'));
         assert_eq!(decompress(b"", 0).unwrap(), b"");
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn strings_are_those_of_copying_byte_by_byte(steps: Vec<(bool, u8, u8)>) {
+            let (mut packed, mut string) = (vec![0, 7], vec![7]);
+            for (is_literal, count, other) in steps {
+                if is_literal {
+                    let literal = (0..=count % 32).map(|it| it ^ other);
+                    packed.extend([count % 32].into_iter().chain(literal.clone()));
+                    string.extend(literal);
+                    continue;
+                }
+                let offset = usize::from(other) % string.len();
+                let count = count >> (other % 8);
+                match count {
+                    ..6 => packed.extend([(count + 1) << 5, offset as u8]),
+                    _ => packed.extend([7 << 5, count - 6, offset as u8]),
+                }
+                for _ in 0..usize::from(count) + 3 {
+                    string.push(string[string.len() - 1 - offset]);
+                }
+            }
+            for len in [string.len() - 1, string.len() + 1, string.len() + STRIDE] {
+                assert_eq!(decompress(&packed, len), Err(CORRUPT));
+            }
+            assert_eq!(decompress(&packed, string.len()), Ok(string));
+        }
     }
 
     #[test]

@@ -14,25 +14,28 @@ use crate::pack::zipmap::Zipmap;
 
 /// An element of a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Element<'p> {
+pub enum Element<'p> {
+    /// A string.
     Bytes(&'p [u8]),
+    /// An integer, which stands for its digits.
     Number(i64),
 }
 
 /// The number whose digits these bytes are, written in the one way in which Redis prints it.
+#[inline]
 pub(crate) fn number_of(bytes: &[u8]) -> Option<i64> {
     const DIGITS_MAX: usize = 20;
-    if bytes.len() > DIGITS_MAX {
+    let starts_well = matches!(bytes, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
+    if !starts_well || bytes.len() > DIGITS_MAX {
         return None;
     }
-    let number: i64 = std::str::from_utf8(bytes).ok()?.parse().ok()?;
-    let is_canonical = itoa::Buffer::new().format(number).as_bytes() == bytes;
-    is_canonical.then_some(number)
+    std::str::from_utf8(bytes).ok()?.parse().ok()
 }
 
 impl<'p> Element<'p> {
     /// The element that Redis makes of these bytes.
-    pub(crate) fn of(bytes: &'p [u8]) -> Element<'p> {
+    #[inline]
+    pub fn of(bytes: &'p [u8]) -> Element<'p> {
         number_of(bytes).map_or(Element::Bytes(bytes), Element::Number)
     }
 
@@ -95,6 +98,19 @@ impl<'p> Iterator for Pack<'p> {
             Pack::Listpack(run) => run.next(),
             Pack::Ziplist(run) => run.next(),
             Pack::Zipmap(run) => run.next(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    proptest::proptest! {
+        #[test]
+        fn only_digits_that_print_the_same_are_numbers(text in "[-+ ]?[0-9]{0,2}([0-9]{17,19})?x?") {
+            let number = text.parse().ok().filter(|it: &i64| it.to_string() == text);
+            assert_eq!(number_of(text.as_bytes()), number);
         }
     }
 }

@@ -354,7 +354,7 @@ fn next_count(node: &mut Listpack<'_>) -> Result<u64, Corrupt> {
 fn text(element: Element<'_>) -> Cow<'_, [u8]> {
     match element {
         Element::Bytes(bytes) => Cow::Borrowed(bytes),
-        Element::Number(number) => Cow::Owned(number.to_string().into_bytes()),
+        Element::Number(number) => Cow::Owned(itoa::Buffer::new().format(number).into()),
     }
 }
 
@@ -373,7 +373,7 @@ fn read_node(
     if next_count(&mut node)? != 0 {
         return Err(CORRUPT);
     }
-    let mut left = [live, deleted];
+    let (mut left, mut fields) = ([live, deleted], Vec::new());
     for _ in 0..live.saturating_add(deleted) {
         let flags = next(&mut node)?.number()?;
         let (ms, seq) = (next(&mut node)?.number()?, next(&mut node)?.number()?);
@@ -381,7 +381,7 @@ fn read_node(
             ms: first.ms.wrapping_add_signed(ms),
             seq: first.seq.wrapping_add_signed(seq),
         };
-        let mut fields = Vec::new();
+        fields.clear();
         // The elements of the entry: flags, id, and what follows.
         let mut elements = 3;
         if flags & SAME_FIELDS != 0 {

@@ -8,6 +8,9 @@ use crate::reader::{NUMBER_8, NUMBER_16, NUMBER_32, WIDE_32, WIDE_64};
 use crate::stream::{Id, SAME_FIELDS};
 use crate::{Corrupt, StreamType};
 
+/// The initial capacity, which most keys and small values do not outgrow.
+const FIRST_BYTES: usize = 128;
+
 /// A payload that is being written. What comes after the constructor is up to the caller: as many strings, pairs
 /// or members as it was told.
 pub struct Writer {
@@ -16,9 +19,9 @@ pub struct Writer {
 
 impl Writer {
     fn new(form: Form) -> Writer {
-        Writer {
-            bytes: vec![form as u8],
-        }
+        let mut writer = Writer::of_nothing();
+        writer.byte(form as u8);
+        writer
     }
 
     pub(crate) fn counted(form: Form, count: usize) -> Writer {
@@ -29,7 +32,9 @@ impl Writer {
 
     /// What is no value: parts follow, each with a byte before it.
     pub(crate) fn of_nothing() -> Writer {
-        Writer { bytes: Vec::new() }
+        Writer {
+            bytes: Vec::with_capacity(FIRST_BYTES),
+        }
     }
 
     pub(crate) fn byte(&mut self, byte: u8) {
@@ -106,18 +111,21 @@ impl Writer {
 
     /// A string. Small whole numbers are written as such.
     pub fn string(&mut self, string: &[u8]) {
-        let number = number_of(string).and_then(|number| i32::try_from(number).ok());
-        if let Some(number) = number {
-            let (first, width) = match number {
-                -0x80..0x80 => (NUMBER_8, 1),
-                -0x8000..0x8000 => (NUMBER_16, 2),
-                _ => (NUMBER_32, 4),
-            };
-            self.bytes.push(first);
-            self.bytes.extend_from_slice(&number.to_le_bytes()[..width]);
-            return;
+        match number_of(string) {
+            Some(number) => self.number(number),
+            None => self.plain(string),
         }
-        self.plain(string);
+    }
+
+    /// The string of these digits.
+    pub fn number(&mut self, number: i64) {
+        let [a, b, c, d, ..] = number.to_le_bytes();
+        match number {
+            -0x80..0x80 => self.bytes.extend_from_slice(&[NUMBER_8, a]),
+            -0x8000..0x8000 => self.bytes.extend_from_slice(&[NUMBER_16, a, b]),
+            -0x8000_0000..0x8000_0000 => self.bytes.extend_from_slice(&[NUMBER_32, a, b, c, d]),
+            _ => self.plain(itoa::Buffer::new().format(number).as_bytes()),
+        }
     }
 
     /// The score of a member.
@@ -195,18 +203,21 @@ pub struct NodeWriter {
 
 impl NodeWriter {
     /// A node whose first entry has this id and these fields, fields and values in turn. It is yet to be pushed.
-    pub fn new(first: Id, fields: &[&[u8]]) -> NodeWriter {
+    pub fn new(first: Id, fields: &[Element<'_>]) -> NodeWriter {
+        let names = fields.iter().step_by(2);
         NodeWriter {
             first,
-            names: fields.iter().step_by(2).map(|name| name.to_vec()).collect(),
+            names: Vec::from_iter(names.map(|it| it.bytes(&mut itoa::Buffer::new()).to_vec())),
             count: 0,
             entries: Builder::new(),
         }
     }
 
     /// Appends an entry of fields and values in turn.
-    pub fn push(&mut self, id: Id, fields: &[&[u8]]) {
-        let is_same = fields.iter().step_by(2).eq(&self.names);
+    pub fn push(&mut self, id: Id, fields: &[Element<'_>]) {
+        let mut names = fields.iter().step_by(2).zip(&self.names);
+        let is_same = fields.len() == 2 * self.names.len()
+            && names.all(|(name, first)| name.bytes(&mut itoa::Buffer::new()) == &first[..]);
         let start = self.entries.count();
         self.entries
             .push(Element::Number(if is_same { SAME_FIELDS } else { 0 }));
@@ -221,7 +232,7 @@ impl NodeWriter {
         }
         let left_out = usize::from(is_same);
         for part in fields.iter().skip(left_out).step_by(1 + left_out) {
-            self.entries.push(Element::of(part));
+            self.entries.push(*part);
         }
         self.entries.push_count(self.entries.count() - start);
         self.count += 1;

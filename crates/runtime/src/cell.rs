@@ -1,4 +1,7 @@
-//! One shard as the threads of a node share it.
+//! The state of one shard that the threads of a node share.
+//!
+//! A *core* is a thread that serves clients and runs the work of shards. A *job* is a slow read or write, which holds the shard's keyspace
+//! while it runs on the shard's worker thread.
 
 pub(crate) mod readers;
 pub(crate) mod shared_keyspace;
@@ -9,12 +12,12 @@ use std::sync::{Arc, Mutex, MutexGuard, TryLockError};
 use std::time::{Duration, Instant};
 
 use base::{Clock, Moment, NodeId, Rng, ShardId, lock};
+use cluster_map::ReplicaStatus;
 use keyspace::ShardState;
-use meta::ReplicaStatus;
 use node::dispatch::Dispatched;
 use node::{
-    FromPeer, Inputs, Interest, Lease, Leave, LogNumber, Order, Outputs, Outside, Position,
-    ReplayCost, Turn,
+    Cancellation, Environment, FromPeer, Inputs, Interest, Lease, LogNumber, Order, Outputs,
+    Position, ReplayCost, Turn,
 };
 use platform::Stopwatch;
 use shard::{Job, JobDone, Priority, Request, Shard};
@@ -28,30 +31,30 @@ use crate::log::LogWriter;
 use crate::metrics::ShardObserver;
 use crate::notices::Notices;
 
-/// A shard: its keyspace, which any core reads, what has come in for it, and its [`Turn`], which one
-/// thread at a time takes.
+/// A shard's keyspace, which any core reads; its inbox; and its [`Turn`], which one thread at a time runs. A *turn* is one batch of the
+/// shard's work: step Raft, propose, apply, reply.
 ///
-/// Whoever has work for the shard sets `work` and then tries to take the turn. If another thread
-/// has it, that one looks at `work` again after it has let go. So work never lies unseen, and no
-/// core ever waits for another's turn to end. The thread that makes snapshots does, and has the shards
-/// take a turn once it has let go.
+/// A thread with work for the shard sets `work`, and then tries to lock the turn. If another thread holds the lock, that thread checks
+/// `work` again after unlocking. So no work is missed, and no core ever waits for another core's turn. The snapshot thread does wait for
+/// the lock, and schedules a turn of all shards after it has unlocked.
 pub(crate) struct Cell {
     shard: ShardId,
     pub(crate) keyspace: SharedKeyspace,
     pub(crate) lease: Lease,
-    /// [`Shard::promised_until`]. No read of data relies on it.
+    /// [`Shard::promised_until`]: the time until which a majority has promised to elect no other leader. It only answers whether this node
+    /// leads; reads of data rely on `lease` instead.
     pub(crate) promise: Lease,
-    /// Whether the shard has a leader that serves, here or elsewhere.
+    /// Whether the shard has a leader that serves requests, on this node or another.
     serves: AtomicBool,
-    /// Wakes those who wait for `serves`.
+    /// Notified when `serves` changes.
     began_to_serve: Notify,
-    /// How the shard stood after its last turn, for people.
+    /// Whether this node leads the shard. This field and the other status fields are as of the last turn.
     led: AtomicBool,
-    /// Whether it is led here, or somebody waits for what was proposed here.
+    /// Whether this node leads the shard, or requests wait for entries that it has proposed.
     on_duty: AtomicBool,
-    /// Wakes those who wait for that to end.
+    /// Notified when `on_duty` changes.
     duty_changed: Notify,
-    /// 0 if none is known.
+    /// The leader's node id; 0 if no leader is known.
     leader: AtomicU64,
     term: AtomicU64,
     applied: AtomicU64,
@@ -60,10 +63,11 @@ pub(crate) struct Cell {
     snapshot_index: AtomicU64,
     voters: AtomicUsize,
     quarantined: AtomicBool,
-    /// [`Turn::is_busy`] and [`Turn::refuses_as_busy`].
+    /// Whether this node leads the shard and a script has exceeded `busy-reply-threshold`; and whether the leader, here or elsewhere,
+    /// answers requests with `BUSY`.
     busy: AtomicBool,
     refuses_as_busy: AtomicBool,
-    /// [`Turn::has_job`].
+    /// Whether a job runs, so that no further entry is applied.
     pub(crate) has_job: AtomicBool,
     caught_up_learners: AtomicUsize,
     keys: AtomicUsize,
@@ -71,37 +75,39 @@ pub(crate) struct Cell {
     inbox: Mutex<Inbox>,
     ticked: AtomicBool,
     work: AtomicBool,
-    /// [`Turn::awaited_of_log`]; the greatest number for none.
+    /// A turn must run once the log is durable up to this `LogNumber`; `u64::MAX` if the shard waits for no sync.
     awaited_of_log: AtomicU64,
     turn: Mutex<Holder>,
     pub(crate) worker: Worker,
     /// The number of threads that wait for the end of a job.
     wanted: AtomicUsize,
-    /// A thread has found a job in its way since the last tick, and will try again soon.
+    /// Whether a tiering task (spilling or compaction) has failed to get the keyspace since the last tick, because a job held it. The task
+    /// will retry soon, so the next job is held back until then.
     pub(crate) is_tried: AtomicBool,
-    /// [`Turn::memory_guard_bytes`]; 0 for none.
+    /// The limit on data, in bytes, that applies without `maxmemory` ([`Turn::memory_guard_bytes`]); 0 for none.
     pub(crate) memory_guard: AtomicUsize,
-    /// [`Turn::refuses_for_memory`].
+    /// Whether this node leads the shard, and a memory limit makes it refuse writes that add data.
     pub(crate) refuses_for_memory: AtomicBool,
-    /// [`Turn::subscribed_version`].
+    /// The newest version of the node's event subscriptions (`Interest::version`) for which this shard delivers events.
     pub(crate) subscribed: AtomicU64,
-    /// The time spent applying entries since the last snapshot began.
+    /// The time spent applying entries since the last snapshot began. This estimates how long a restart would take to replay them.
     replay_nanos: AtomicU64,
-    /// See [`SerialTimes`](crate::SerialTimes).
+    /// The time since startup that the shard has spent in turns and jobs, and in applying entries. It is reported in
+    /// [`SerialTimes`](crate::SerialTimes).
     pub(crate) turn_nanos: AtomicU64,
     pub(crate) apply_nanos: AtomicU64,
-    /// What requests take that wait.
+    /// The memory of the requests that wait at this shard.
     waiting: Share,
 }
 
-/// The bytes that a shard takes up of something, beside those of all shards of the node.
+/// One shard's part of a byte count, together with the total of all shards on the node.
 pub(crate) struct Share {
     all: Arc<AtomicUsize>,
     here: AtomicUsize,
 }
 
 impl Share {
-    /// Of a shard that has nothing yet; `all` is of all shards.
+    /// Creates an empty share of the total `all`.
     pub(crate) fn of(all: &Arc<AtomicUsize>) -> Share {
         Share {
             all: Arc::clone(all),
@@ -116,7 +122,7 @@ impl Share {
         }
         // Only the holder of the turn writes.
         self.here.store(bytes, Ordering::Relaxed);
-        // What is less goes round, and back.
+        // For a decrease the difference wraps around, and adding it subtracts.
         let more = bytes.wrapping_sub(before);
         self.all.fetch_add(more, Ordering::Relaxed);
     }
@@ -127,11 +133,11 @@ impl Share {
     }
 }
 
-/// What has come in since the last turn.
+/// The inputs that have arrived since the last turn.
 #[derive(Default)]
 struct Inbox {
     inputs: Inputs,
-    /// The result of a job, and the keyspace that it had.
+    /// The result of a job, and the keyspace that the job returns.
     job: Option<(JobDone, Arc<ShardState>)>,
     /// Callers of [`Cell::position`].
     probes: Vec<oneshot::Sender<Position>>,
@@ -140,45 +146,45 @@ struct Inbox {
 /// How often a snapshot checks whether a job has ended.
 const JOB_POLL: Duration = Duration::from_millis(1);
 
-/// What only the holder of the turn touches.
+/// The state that only the thread which runs the turn may access.
 struct Holder {
     turn: Turn,
     random: Rng,
-    /// What the turn left for later.
+    /// The inputs that the last turn left unprocessed.
     inputs: Inputs,
-    told: Dispatched,
+    dispatched: Dispatched,
     observer: ShardObserver,
 }
 
-/// What became of a wish to take a turn.
+/// The result of an attempt to run a turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Taken {
-    /// It was taken.
+    /// Whether this thread ran a turn.
     pub(crate) ran: bool,
-    /// There is more to do: the caller comes again once it has handed out the responses.
+    /// Whether work remains. The caller then tries again, after delivering the responses.
     pub(crate) more: bool,
 }
 
-/// How a shard stands, for people.
+/// The status of a shard on this node, as of its last turn.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardStatus {
-    /// Whether it is led here.
+    /// Whether this node leads the shard.
     pub led: bool,
-    /// The node that leads it, as far as is known here.
+    /// The leader's node, if this node knows it.
     pub leader: Option<NodeId>,
     /// The Raft term of the replica here; 0 without one.
     pub term: u64,
-    /// The last entry that it applied.
+    /// The applied index of this node's replica.
     pub applied: u64,
-    /// How many of its replicas vote, as the one here knows; 0 while that changes.
+    /// The number of voters, as this node's replica knows it; 0 during a membership change.
     pub voters: usize,
     /// Whether the replica here differs from the majority, so that its state must not be served.
     pub quarantined: bool,
-    /// Whether it is led here, and a script has run for longer than `busy-reply-threshold`.
+    /// Whether this node leads the shard, and a script has run for longer than `busy-reply-threshold`.
     pub busy: bool,
-    /// How many learners had caught up at the last tick, if the shard is led here.
+    /// The number of learners that had caught up at the last tick, if this node leads the shard.
     pub caught_up_learners: usize,
-    /// How many keys the replica here had at the last tick.
+    /// The number of keys in this node's replica at the last tick.
     pub keys: usize,
 }
 
@@ -215,7 +221,7 @@ impl Cell {
                 turn,
                 random,
                 inputs: Inputs::default(),
-                told: Dispatched::default(),
+                dispatched: Dispatched::default(),
                 observer: ShardObserver::default(),
             }),
             worker: Worker::default(),
@@ -231,15 +237,14 @@ impl Cell {
         }
     }
 
-    /// Which shard it is.
     pub(crate) fn shard(&self) -> ShardId {
         self.shard
     }
 
-    /// Waits until the shard has a leader that serves.
+    /// Waits until the shard has a leader that serves requests.
     pub(crate) async fn serving(&self) {
         loop {
-            // Registered before the look, so that no change between the two is missed.
+            // Register before checking, so that a change between the two steps is not missed.
             let began_to_serve = self.began_to_serve.notified();
             if self.serves.load(Ordering::Acquire) {
                 return;
@@ -248,7 +253,7 @@ impl Cell {
         }
     }
 
-    /// Waits until the replica has applied that entry.
+    /// Waits until the replica has applied the entry at `index`.
     pub(crate) async fn applied(&self, index: u64) {
         loop {
             let has_applied = self.has_applied.notified();
@@ -259,8 +264,7 @@ impl Cell {
         }
     }
 
-    /// Waits until the shard is not led here and what was proposed here is answered, or until there is
-    /// nobody else who could lead.
+    /// Waits until this node no longer leads the shard and has answered its proposals. Returns at once if it is the only voter.
     pub(crate) async fn handed_over(&self) {
         loop {
             let duty_changed = self.duty_changed.notified();
@@ -284,8 +288,8 @@ impl Cell {
         result
     }
 
-    /// Runs `work` under the guard that `lock` returns, once no job has the keyspace. Also returns whether it had to wait:
-    /// the shard then needs a turn to go on.
+    /// Runs `work` under the guard that `lock` returns, once no job holds the keyspace. Also returns whether it had to wait, in which
+    /// case the caller must schedule a turn of the shard.
     fn after_job<G, R>(
         &self,
         lock: impl Fn() -> G,
@@ -302,7 +306,7 @@ impl Cell {
         }
         self.wanted.fetch_add(1, Ordering::SeqCst);
         loop {
-            // The guard may be the turn, which must stay free for the heartbeats.
+            // Poll without calling `lock`: it may take the turn's lock, which must stay free so that turns can send heartbeats.
             if self.keyspace.write(|_| (), |()| false).is_some()
                 && let Some(result) = attempt()
             {
@@ -313,9 +317,8 @@ impl Cell {
         }
     }
 
-    /// Runs `work` between two turns, when the keyspace is exactly that after the last entry that the
-    /// replica here, if there is one, has applied. Whoever wanted a turn meanwhile went away: the caller
-    /// has one taken after this.
+    /// Runs `work` between two turns, when the keyspace is exactly at the replica's applied index. Threads that try to run a turn
+    /// meanwhile give up, so the caller must schedule a turn afterwards.
     pub(crate) fn between_turns<R>(
         &self,
         work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
@@ -326,7 +329,7 @@ impl Cell {
         self.after_job(|| lock(&self.turn), work).0
     }
 
-    /// What a snapshot of the replica would save and cost.
+    /// The replay time that a snapshot of the replica would save, and the size of the data that it would write.
     pub(crate) fn replay_cost(&self) -> ReplayCost {
         ReplayCost {
             shard: self.shard,
@@ -335,13 +338,13 @@ impl Cell {
         }
     }
 
-    /// Entries that no snapshot covers took this long to apply.
+    /// Adds the time that applying entries after the last snapshot has taken.
     pub(crate) fn add_replay_cost(&self, time: Duration) {
         self.replay_nanos
             .fetch_add(time.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// A snapshot of all applied entries begins.
+    /// Resets the replay cost, because a snapshot of all applied entries begins.
     pub(crate) fn reset_replay_cost(&self) {
         self.replay_nanos.store(0, Ordering::Relaxed);
     }
@@ -356,13 +359,13 @@ impl Cell {
         result
     }
 
-    /// The next turn takes the result of the job, and the keyspace.
+    /// Queues the result of a job, with its keyspace, for the next turn.
     pub(crate) fn end_job(&self, done: JobDone, keyspace: Arc<ShardState>) {
         self.inbox().job = Some((done, keyspace));
         self.note_work();
     }
 
-    /// How the shard stood after its last turn.
+    /// The shard's status as of its last turn.
     pub(crate) fn status(&self) -> ShardStatus {
         let leader = self.leader.load(Ordering::Relaxed);
         ShardStatus {
@@ -383,12 +386,12 @@ impl Cell {
         self.refuses_as_busy.load(Ordering::Relaxed)
     }
 
-    /// How the replica here stood at the last tick, for other nodes.
+    /// The status of this node's replica at the last tick, which is sent to other nodes.
     pub(crate) fn replica_status(&self) -> Option<ReplicaStatus> {
         lock(&self.replica).clone()
     }
 
-    /// The replica's position after the next turn. Without a replica the channel is closed.
+    /// The replica's position in the log after the next turn. Without a replica the channel is closed.
     pub(crate) fn position(&self) -> oneshot::Receiver<Position> {
         let (probe, position) = oneshot::channel();
         self.inbox().probes.push(probe);
@@ -396,7 +399,7 @@ impl Cell {
         position
     }
 
-    /// A durable snapshot covers the log up to `index`.
+    /// Notes that a durable snapshot covers the log up to `index`.
     pub(crate) fn note_snapshot(&self, index: u64) {
         self.snapshot_index.fetch_max(index, Ordering::Relaxed);
     }
@@ -418,17 +421,17 @@ impl Cell {
         self.note_work();
     }
 
-    pub(crate) fn leave(&self, leave: Leave) {
-        self.inbox().inputs.leaves.push(leave);
+    pub(crate) fn leave(&self, leave: Cancellation) {
+        self.inbox().inputs.cancellations.push(leave);
         self.note_work();
     }
 
-    /// Queues a peer's message, and returns the refusal to send if there is one.
-    pub(crate) fn hear(&self, news: FromPeer) -> Option<node::wire::Parcel> {
+    /// Queues a peer's message. If the inbox refuses it, returns the response to send back to the peer, if there is one.
+    pub(crate) fn receive(&self, message: FromPeer) -> Option<node::wire::Envelope> {
         let refusal = self
             .inbox()
             .inputs
-            .admit(self.shard, news, Inputs::PEER_BYTES);
+            .admit(self.shard, message, Inputs::PEER_BYTES);
         self.note_work();
         refusal
     }
@@ -441,19 +444,21 @@ impl Cell {
 
     pub(crate) fn note_work(&self) {
         self.work.store(true, Ordering::Release);
-        // Either the holder of the turn sees the work after it has let go, or this thread finds that it
-        // has: without a total order, each could miss the other.
+        // With this fence, either the thread that runs the turn sees `work` after unlocking, or this thread finds the turn unlocked.
+        // Without a total order, each could miss the other's write.
         fence(Ordering::SeqCst);
     }
 
-    /// Whether a turn is due as the log is durable up to there. Both the log's thread and who has taken a turn ask, each behind a
-    /// fence: so one of them sees what the other has done.
+    /// Whether the shard waits for a log sync that has completed, now that the log is durable up to `durable`.
+    ///
+    /// The log thread checks this after it advances `durable`, and the thread that ran the last turn checks it after it stores
+    /// `awaited_of_log`. Each has a memory fence between its write and the check, so at least one of them sees the other's write.
     pub(crate) fn awaits_log(&self, durable: LogNumber) -> bool {
         self.awaited_of_log.load(Ordering::Relaxed) <= durable.0
     }
 
-    /// Takes one turn, if no other thread has it, and has `carry_out` deal with what it wants done
-    /// before the next one; the responses are for later.
+    /// Runs one turn, unless another thread is running one. `carry_out` handles the turn's outputs before the next turn can begin. The
+    /// responses stay in `out` for the caller.
     pub(crate) fn turn(
         &self,
         clock: &SystemClock,
@@ -475,7 +480,7 @@ impl Cell {
                         self.subscribed.store(version, Ordering::Release);
                         notices.confirmed.notify_waiters();
                     }
-                    carry_out(out, &mut holder.told);
+                    carry_out(out, &mut holder.dispatched);
                     self.turn_nanos
                         .fetch_add(started.nanos(), Ordering::Relaxed);
                     ran = true;
@@ -534,20 +539,21 @@ impl Cell {
         }
     }
 
-    /// Moves what has come in to what was left for later, and returns the probes.
+    /// Appends the inbox to the unprocessed `inputs`, and returns the channels on which callers of `position` wait.
     fn take_inputs(&self, inputs: &mut Inputs) -> Vec<oneshot::Sender<Position>> {
         inputs.tick = self.ticked.swap(false, Ordering::Relaxed);
         let mut inbox = self.inbox();
-        let came = &mut inbox.inputs;
-        // The vector goes on with its log entry, and the next turn will likely get as many requests.
-        let expected = came.requests.len().min(EXPECTED_REQUESTS_MAX);
-        take(&mut came.requests, &mut inputs.requests);
-        came.requests.reserve(expected);
-        take(&mut came.leaves, &mut inputs.leaves);
-        take(&mut came.from_peers, &mut inputs.from_peers);
-        take(&mut came.orders, &mut inputs.orders);
+        let arrived = &mut inbox.inputs;
+        // The turn does not give the vector of requests back: it stays with their log entry. So reserve capacity in the inbox for the next
+        // turn, which will likely get as many requests.
+        let expected = arrived.requests.len().min(EXPECTED_REQUESTS_MAX);
+        take(&mut arrived.requests, &mut inputs.requests);
+        arrived.requests.reserve(expected);
+        take(&mut arrived.cancellations, &mut inputs.cancellations);
+        take(&mut arrived.from_peers, &mut inputs.from_peers);
+        take(&mut arrived.orders, &mut inputs.orders);
         let (job, probes) = (inbox.job.take(), std::mem::take(&mut inbox.probes));
-        // A reader of the keyspace may want the inbox.
+        // Release the inbox before locking the keyspace, because a reader of the keyspace may lock the inbox.
         drop(inbox);
         if let Some((done, keyspace)) = job {
             match done.is_open() {
@@ -559,7 +565,7 @@ impl Cell {
         probes
     }
 
-    /// Tells other threads how the shard stands now.
+    /// Publishes the shard's status to the other threads.
     fn publish(&self, turn: &Turn, tick: bool) {
         let shard = turn.shard();
         let led = turn.leads();
@@ -586,7 +592,7 @@ impl Cell {
             .store(shard.is_some_and(Shard::is_quarantined), Ordering::Relaxed);
         let serves = match led {
             true => !promised_until.is_zero(),
-            // Nobody may wait for the leader of a removed shard.
+            // A removed shard counts as serving, so that no caller waits for its leader.
             false => leader.is_some() || turn.is_removed(),
         };
         if self.serves.swap(serves, Ordering::AcqRel) != serves {
@@ -632,7 +638,7 @@ fn take<T>(from: &mut Vec<T>, to: &mut Vec<T>) {
 
 const NO_JOB: &str = "a turn leaves the keyspace to its job";
 
-/// What a turn reaches.
+/// The clock, log, keyspace and RNG that a turn uses.
 struct Surroundings<'t> {
     cell: &'t Cell,
     clock: &'t SystemClock,
@@ -641,7 +647,7 @@ struct Surroundings<'t> {
     random: &'t mut Rng,
 }
 
-impl Outside for Surroundings<'_> {
+impl Environment for Surroundings<'_> {
     fn now(&mut self) -> Moment {
         Moment {
             wall: self.clock.now(),
@@ -678,8 +684,8 @@ impl Outside for Surroundings<'_> {
         self.log.durable()
     }
 
-    fn has_room(&self, bytes: usize, priority: Priority) -> bool {
-        self.log.has_room(bytes, priority)
+    fn has_space(&self, bytes: usize, priority: Priority) -> bool {
+        self.log.has_space(bytes, priority)
     }
 
     fn is_full(&self) -> bool {

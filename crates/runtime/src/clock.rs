@@ -7,18 +7,19 @@ use base::{Clock, Moment, Timestamp};
 use node::ClockLimits;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
-/// The [`ClockLimits`] of the process.
+/// The fields of this node's [`ClockLimits`]: the range of wall clocks that no majority of the nodes contradicts.
 static LOW: AtomicI64 = AtomicI64::new(ClockLimits::NONE.low);
 static HIGH: AtomicI64 = AtomicI64::new(ClockLimits::NONE.high);
 static MAJORITY: AtomicI64 = AtomicI64::new(ClockLimits::NONE.majority);
 static SETTLED: AtomicI64 = AtomicI64::new(ClockLimits::NONE.settled);
 
-/// Wall-clock time from the system unless a majority of the nodes contradict it, and a monotonic clock that counts suspension.
+/// The node's clocks. The wall clock is the system's, but is corrected if the clocks of a majority of the nodes contradict it. The
+/// monotonic clock keeps counting while the machine is suspended.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
 impl SystemClock {
-    /// Corrects a time since 1970 that was just read from the system.
+    /// Corrects a Unix time that was just read from the system clock, if it is outside the limits that the other nodes' clocks set.
     #[inline]
     pub fn correct(&self, time: Duration) -> Duration {
         let limits = ClockLimits {
@@ -82,8 +83,8 @@ impl Clock for SystemClock {
     }
 }
 
-/// Ticks at the multiples of the period on the monotonic clock, so that the timers of a node wake it together. What is missed
-/// is left out.
+/// Ticks at the multiples of `period` on the monotonic clock, so that the timers of a node share their wake-ups. Missed ticks are
+/// skipped.
 ///
 /// # Panics
 /// If the period is zero.

@@ -1,8 +1,7 @@
-//! One core: the sessions that wait on it, and the turns that it runs.
+//! One core: a thread with a single-threaded async runtime, which runs client sessions and the turns of shards.
 //!
-//! A core is one thread with one single-threaded runtime. Sessions queue requests for a shard and
-//! wait; the core's own task runs after all sessions that were ready have had their say, and so puts
-//! all that queued up into one turn.
+//! Sessions queue requests for a shard and wait. A *turn* processes everything that is queued at one shard as a batch. The core's own task
+//! runs after all ready sessions have run, so one turn handles all the requests that they have queued.
 
 pub(crate) mod alarms;
 pub(crate) mod mailbox;
@@ -18,7 +17,7 @@ use std::task::{Context, Poll, Waker};
 use base::{Rng, SlotMap};
 use coordinator::Batcher;
 use coordinator::read_index::ReadIndexes;
-use node::{Leave, Outputs};
+use node::{Cancellation, Outputs};
 use shard::{Commands, Request, Response, Ticket};
 
 use crate::Fsync;
@@ -35,7 +34,7 @@ pub struct Core {
     /// Shards for which a session of this core queued a request since the last turn.
     queued: RefCell<Vec<usize>>,
     woken: Cell<bool>,
-    /// Counts commands that waited for keys.
+    /// Counts blocking commands, to number their tickets.
     waits: Cell<u64>,
     pub(crate) rng: RefCell<Rng>,
     /// A copy of the node's slot map, with its version.
@@ -44,9 +43,9 @@ pub struct Core {
     pub(crate) batcher: Batcher,
 }
 
-/// The ticket of a request tells its core and its slot there. That of a command that waits for a key also has a
-/// number: its session may give up when the answer is on its way, and that must not be taken for the next one in its
-/// slot.
+/// The layout of a `Ticket`, which identifies a request. The low 32 bits are the request's slot in `Waiters`, and the next 16 are the index
+/// of its core. For a blocking command, the bits above those hold a sequence number. Its session may cancel it while the response is in
+/// flight, and the number keeps that cancellation from hitting the next command that uses the same slot.
 const CORE_SHIFT: u32 = 32;
 const NUMBER_SHIFT: u32 = 48;
 const NUMBERS: u64 = 1 << 15;
@@ -56,7 +55,7 @@ fn core_of(ticket: Ticket) -> usize {
 }
 
 impl Core {
-    /// The core of that index, 0 to [`Store::cores`].
+    /// Creates the core with that index, which must be below [`Store::cores`].
     pub fn new(index: usize, store: Arc<Store>) -> Rc<Core> {
         Rc::new(Core {
             rng: RefCell::new(Rng::of(store.config().random_seed, index as u64)),
@@ -72,23 +71,22 @@ impl Core {
         })
     }
 
-    /// Which core this is.
+    /// The index of this core.
     pub fn index(&self) -> usize {
         self.index
     }
 
-    /// What all cores share.
+    /// The state that all cores share.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
     }
 
-    /// Hands the commands to the shard and waits for what becomes of them. The commands take effect
-    /// even when the future is dropped.
+    /// Queues the commands at the shard, and waits for the response. They take effect even if the future is dropped.
     pub async fn submit(&self, shard: usize, commands: Commands) -> Response {
         self.submit_now(shard, commands).await
     }
 
-    /// The same, but it hands them over before the future is polled.
+    /// As [`Core::submit`], but queues the commands before the future is first polled.
     #[inline(always)]
     pub fn submit_now(
         &self,
@@ -102,9 +100,11 @@ impl Core {
         WaiterGuard { core: self, slot }
     }
 
-    /// As [`Core::submit`], for one command that waits for a key. It waits no longer once `over` resolves; unless
-    /// something was taken for it by then, the response has no reply. Nothing is taken for it after the future was
-    /// dropped or the command was [withdrawn](shard::HangUp::set_withdrawn), but what is in flight.
+    /// As [`Core::submit`], for one blocking command. It stops blocking once `over` resolves, and the response then has no reply unless
+    /// the command has already popped an element.
+    ///
+    /// After the future is dropped or the command is [cancelled](shard::HangUp::set_withdrawn), no new pop is started for it. A pop that
+    /// is in flight still takes effect.
     pub async fn wait(
         &self,
         shard: usize,
@@ -158,7 +158,7 @@ impl Core {
         }
     }
 
-    /// Runs turns and hands out responses, for ever.
+    /// Runs turns and delivers responses, forever.
     pub async fn run(self: Rc<Self>) {
         let core = Rc::clone(&self);
         tokio::task::spawn_local(async move { Batcher::run(&*core).await });
@@ -171,7 +171,7 @@ impl Core {
         loop {
             self.arrival_or(&mut alarms, &mut due).await;
             if self.store.fsync() == Fsync::Always {
-                // One more look at the sockets is cheap beside a sync that what has come meanwhile would need for itself.
+                // Polling the sockets once more is cheap, and requests that have just arrived then share this turn's sync.
                 tokio::task::yield_now().await;
             }
             if self.index > 0 {
@@ -191,13 +191,14 @@ impl Core {
             }
             for shard in due.drain(..) {
                 let Taken { ran, more } = self.store.turn(shard, &mut out);
-                // Who took another turn of it has an alarm of its own; this one does no harm then.
+                // An alarm is the time at which the shard wants its next turn. If another core has since run a later turn of this shard,
+                // that core has set its own alarm. The one set here is then stale, and only causes a needless turn.
                 if ran {
                     alarms.set(shard, out.next_turn.take());
                 }
                 self.hand_out(&mut out.responses);
                 if more {
-                    // Not at once: the sessions of this core come first.
+                    // The next turn goes through the mailbox, so that this core's sessions run first.
                     self.store.mailbox(self.index).post(Message::Turn(shard));
                 }
             }
@@ -205,10 +206,10 @@ impl Core {
         }
     }
 
-    /// Waits until there may be a message, or until a shard is to have a turn though nobody asks for one.
+    /// Waits until the mailbox may have a message, or until a shard's alarm is due.
     async fn arrival_or(&self, alarms: &mut Alarms, due: &mut Vec<usize>) {
         tokio::select! {
-            // On a busy core there is always a message.
+            // The alarms are polled first, because a busy core always has a message.
             biased;
             () = alarms.ringing() => {}
             () = self.store.mailbox(self.index).arrival() => return,
@@ -219,7 +220,7 @@ impl Core {
         }
     }
 
-    /// Gives responses to the sessions of this core and to the cores of the others.
+    /// Delivers responses to this core's sessions, and posts the others to their cores.
     fn hand_out(&self, responses: &mut Vec<Response>) {
         let mut elsewhere: Vec<Vec<Response>> = Vec::new();
         for response in responses.drain(..) {
@@ -254,7 +255,7 @@ impl Core {
     }
 }
 
-/// Resolves to the response. Takes the waiter back when a session is dropped while it waits.
+/// Resolves to the response. Releases the waiter's slot when dropped, also if the session ends while it waits.
 struct WaiterGuard<'c> {
     core: &'c Core,
     slot: usize,
@@ -281,7 +282,7 @@ impl Drop for WaiterGuard<'_> {
     }
 }
 
-/// Has the shard know when a session no longer waits for a key.
+/// Notifies the shard when a session stops waiting for its blocking command.
 struct Leaver<'c> {
     core: &'c Core,
     shard: usize,
@@ -293,7 +294,7 @@ impl Leaver<'_> {
     fn leave(&self, is_gone: bool) {
         let ticket = self.ticket;
         let cell = self.core.store.cell(self.shard);
-        cell.leave(Leave { ticket, is_gone });
+        cell.leave(Cancellation { ticket, is_gone });
         self.core.request_turn(self.shard);
     }
 }
@@ -306,8 +307,7 @@ impl Drop for Leaver<'_> {
     }
 }
 
-/// Those who wait for a response, by slot. A slot is free again once its response has arrived and
-/// its waiter has left.
+/// The sessions that wait for a response, by slot. A slot is free again once its response has arrived and its waiter has left.
 #[derive(Default)]
 struct Waiters {
     slots: Vec<Waiter>,

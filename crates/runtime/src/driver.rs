@@ -1,13 +1,13 @@
-//! The queues, locks and sockets behind [`node::dispatch`].
+//! Implements the I/O traits of [`node::dispatch`] with real queues, locks and sockets.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use base::{ReplicaId, ShardId};
 use keyspace::ShardState;
-use node::dispatch::{Driver, Keyspaces, Storage};
-use node::transfer::Input;
-use node::wire::Parcel;
+use node::dispatch::{Driver, Input, Storage};
+use node::tiering::Keyspaces;
+use node::wire::Envelope;
 use node::{ControlInput, FromPeer, Order, ReplayCost};
 use shard::Shard;
 use tracing::debug;
@@ -19,7 +19,8 @@ use crate::store::Store;
 
 pub(crate) struct StoreDriver<'s> {
     store: &'s Store,
-    /// Messages for one shard arrive together, so its turn is posted after the last of them.
+    /// The shard that received the last message and has no turn scheduled for it yet. Messages for one shard arrive in a row, so a single
+    /// turn is scheduled after the last of them.
     turn_due: Option<ShardId>,
 }
 
@@ -65,7 +66,7 @@ impl Driver for StoreDriver<'_> {
         if let Some(last) = self.turn_due.replace(shard).filter(|last| *last != shard) {
             self.store.post_turn(last.0 as usize);
         }
-        if let Some(refusal) = cell.hear(message) {
+        if let Some(refusal) = cell.receive(message) {
             self.send(refusal);
         }
     }
@@ -76,7 +77,7 @@ impl Driver for StoreDriver<'_> {
 
     fn control(&mut self, input: ControlInput) {
         if let Some(helm) = self.store.traffic.helm.get() {
-            helm.tell(input);
+            helm.send(input);
         }
     }
 
@@ -92,20 +93,24 @@ impl Driver for StoreDriver<'_> {
         }
     }
 
-    fn send(&mut self, parcel: Parcel) -> bool {
+    fn send(&mut self, envelope: Envelope) -> bool {
         self.store
             .traffic
-            .count(parcel.payload.len() + parcel.tail.len());
+            .count(envelope.payload.len() + envelope.tail.len());
         let sent = match self.store.traffic.peers.get() {
-            Some(peers) if parcel.is_urgent => peers.send_urgent(parcel.to, parcel.payload),
-            Some(peers) if parcel.is_owed => {
-                peers.send_owed(parcel.to, peer::Payload::new(parcel.payload, parcel.tail))
-            }
-            Some(peers) => peers.send(parcel.to, peer::Payload::new(parcel.payload, parcel.tail)),
+            Some(peers) if envelope.is_urgent => peers.send_urgent(envelope.to, envelope.payload),
+            Some(peers) if envelope.is_owed => peers.send_owed(
+                envelope.to,
+                peer::Payload::new(envelope.payload, envelope.tail),
+            ),
+            Some(peers) => peers.send(
+                envelope.to,
+                peer::Payload::new(envelope.payload, envelope.tail),
+            ),
             None => Err(peer::SendError::NotConnected),
         };
         if let Err(error) = &sent {
-            debug!(node = %parcel.to, %error, "cannot send a message to a peer");
+            debug!(node = %envelope.to, %error, "cannot send a message to a peer");
         }
         sent.is_ok()
     }

@@ -1,4 +1,4 @@
-//! A core as the coordinator's interface to its node.
+//! Implements the traits through which the `coordinator` crate uses its node, for a [`Core`].
 
 pub(crate) mod archive;
 pub(crate) mod calls;
@@ -9,11 +9,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use base::{Clock, Format, Moment, NodeId, ShardId, SlotMap};
+use base::{Clock, ClusterId, Format, Moment, NodeId, ShardId, SlotMap};
 use coordinator::calls::Endpoint;
 use coordinator::libraries::Repair;
 use coordinator::read_index::{ReadHost, ReadIndexes};
-use coordinator::{Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers};
+use coordinator::{
+    Batch, Batcher, Event, Freshness, Host, NodeHost, Recovery, Replicas, Timers, TransactionHost,
+};
 use keyspace::{Settings, ShardState};
 use node::{EraseError, EraseStep, Eraser, Fsync, Order, Position, SnapshotFailure};
 use shard::{Commands, Response, TermReport};
@@ -23,7 +25,7 @@ use crate::metrics::{self, LockWait};
 use crate::{Core, ReadGuard, Store, SystemClock};
 
 impl Store {
-    /// See [`Replicas::read`].
+    /// Locks this node's replica of the shard for reading. Returns `None` if it cannot give the `freshness` guarantee right now.
     #[inline]
     fn view(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
         let shard = shard.0 as usize;
@@ -101,6 +103,10 @@ impl Timers for Core {
 }
 
 impl Host for Core {
+    fn is_stopping(&self) -> bool {
+        self.store().is_stopping()
+    }
+
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
         Core::submit(self, shard.0 as usize, commands)
     }
@@ -122,6 +128,10 @@ impl Host for Core {
         keyspace::Limits::of(&self.store().settings()).databases
     }
 
+    fn has_feature(&self, feature: base::Feature) -> bool {
+        coordinator::Replicas::format(self).has(feature)
+    }
+
     fn adopt_settings(&self, settings: Settings) {
         self.store().hear_settings(settings);
     }
@@ -132,11 +142,6 @@ impl Host for Core {
 
     fn adopt_slots(&self, slots: &SlotMap) {
         self.store().known.slots.adopt(slots);
-    }
-
-    #[inline]
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
     }
 
     fn leader_link(&self, shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
@@ -168,10 +173,6 @@ impl Host for Core {
         Some(&self.store().spare)
     }
 
-    fn contenders(&self) -> Option<&coordinator::Contenders> {
-        Some(&self.store().contenders)
-    }
-
     fn note(&self, event: Event) {
         metrics::note_event(event);
     }
@@ -181,8 +182,20 @@ impl Host for Core {
     }
 }
 
+impl TransactionHost for Core {
+    #[inline]
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    fn contenders(&self) -> Option<&coordinator::Contenders> {
+        Some(&self.store().contenders)
+    }
+}
+
 impl Core {
-    /// See [`Batcher::close`].
+    /// Prepares this core's cross-shard batches for shutdown: refuses the requests that other nodes forward here to be coordinated, and
+    /// waits until the accepted ones are answered and hold no locks.
     pub async fn finish_batches(&self) {
         Batcher::close(self).await;
     }
@@ -233,12 +246,17 @@ impl NodeHost for Core {
         self.store().config().patience
     }
 
+    fn cluster(&self) -> Option<(ClusterId, Format)> {
+        let id = self.store().traffic.helm.get()?.view().borrow().id?;
+        (self.shards() > 0).then(|| (id, self.format()))
+    }
+
     fn fsync(&self) -> Fsync {
         self.store().fsync()
     }
 
     fn shard_count(&self) -> u32 {
-        self.shards()
+        self.store().running_shards() as u32
     }
 
     fn leader_of(&self, shard: ShardId) -> Option<NodeId> {
@@ -299,7 +317,8 @@ impl NodeHost for Core {
     }
 }
 
-/// Runs [`Repair`] for ever, on one core of the node.
+/// Runs the [`Repair`] of function libraries forever, which completes changes that have not reached all shards. One core of the node runs
+/// this task.
 pub async fn repair_libraries(core: Rc<Core>) {
     loop {
         tokio::time::sleep(Repair::INTERVAL).await;
@@ -309,12 +328,12 @@ pub async fn repair_libraries(core: Rc<Core>) {
     }
 }
 
-/// Runs [`Recovery`] for ever, on one core of the node.
+/// Runs the [`Recovery`] of cross-shard transactions forever. One core of the node runs this task.
 pub async fn recover_transactions(core: Rc<Core>) {
     let (mut recovery, start) = (Recovery::default(), tokio::time::Instant::now());
     loop {
         tokio::time::sleep(Recovery::INTERVAL).await;
-        if let Some(sweep) = recovery.look(&*core, start.elapsed()) {
+        if let Some(sweep) = recovery.inspect(&*core, start.elapsed()) {
             let core = Rc::clone(&core);
             tokio::task::spawn_local(async move { sweep.run(&*core).await });
         }

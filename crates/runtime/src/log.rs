@@ -1,4 +1,5 @@
-//! The threads around [`NodeLog`]: one writes and syncs, one does upkeep and slow drops.
+//! The threads around [`NodeLog`]. The `log` thread writes and syncs records. The `chores` thread frees deleted data, and does the log's
+//! *upkeep*: it prepares the next segment and removes those that are no longer needed.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -27,10 +28,10 @@ pub(crate) struct LogWriter {
     stopping: AtomicBool,
     has_failed: AtomicBool,
     upkeep_requested: AtomicBool,
-    /// A sync has ended, or the log has failed.
+    /// Notified when a sync has ended, or the log has failed.
     progressed: Notify,
     chores: Sender<Chore>,
-    /// The number of values that wait to be dropped, and of those that were.
+    /// The number of values that wait to be dropped. `drops` counts those that were dropped.
     pub(crate) pending_drops: AtomicUsize,
     pub(crate) drops: AtomicUsize,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -40,7 +41,7 @@ pub(crate) struct LogWriter {
 
 /// Work that must not keep a core waiting.
 enum Chore {
-    /// With the number of values.
+    /// Drops deleted data. The number is the count of values in it.
     Drop(Vec<Discarded>, usize),
     /// Wakes a task that waits for the earlier chores.
     Wake(oneshot::Sender<()>),
@@ -102,7 +103,7 @@ impl LogWriter {
         Ok(thread)
     }
 
-    /// Wakes the threads that have work. Separate from appending, so that consecutive turns share a sync.
+    /// Wakes the threads that have work. This is separate from appending, so that consecutive turns share a sync.
     pub(crate) fn flush(&self) {
         if self.has_work() {
             self.writer.wait().unpark();
@@ -110,13 +111,13 @@ impl LogWriter {
         self.request_upkeep();
     }
 
-    /// See [`NodeLog::request_probe`].
+    /// Makes the `log` thread sync even if the log is idle, to measure how long the disk takes.
     pub(crate) fn probe(&self) {
         self.request_probe();
         self.writer.wait().unpark();
     }
 
-    /// The log can no longer be written: nothing may be acknowledged from now on, and the process ends.
+    /// Reports that the log can no longer be written. No write may be acknowledged from now on, and the process exits.
     pub(crate) fn fail(&self, failure: &WalError) {
         (self.on_failure)(&match failure {
             WalError::Apply { .. } => failure.to_string(),
@@ -126,12 +127,12 @@ impl LogWriter {
         self.progressed.notify_waiters();
     }
 
-    /// Has all shards take a turn.
+    /// Schedules a turn of every shard.
     pub(crate) fn wake_shards(&self) {
         (self.wake)(Woken::All);
     }
 
-    /// Waits until all records so far are synced, whatever the setting. False if the log has failed.
+    /// Waits until all records so far are synced, whatever `storage.fsync` says. Returns false if the log has failed.
     pub(crate) async fn synced(&self) -> bool {
         let number = self.request_sync();
         self.flush();
@@ -151,12 +152,12 @@ impl LogWriter {
         }
     }
 
-    /// Runs [`NodeLog::purge`] on another thread.
+    /// Has the chores thread release a replica's log entries up to `index`, which a snapshot covers.
     pub(crate) fn purge(&self, shard: ShardId, replica: ReplicaId, index: u64) {
         self.ask(Chore::Purge(shard, replica, index));
     }
 
-    /// Drops what takes long to drop on another thread.
+    /// Drops deleted data on the chores thread, because that can take long.
     pub(crate) fn drop_elsewhere(&self, discarded: &mut Vec<Discarded>) {
         if !discarded.is_empty() {
             let objects = discarded.iter().map(Discarded::objects).sum();
@@ -165,26 +166,26 @@ impl LogWriter {
         }
     }
 
-    /// Waits until everything handed over so far is dropped, or the log has stopped.
+    /// Waits until all data that was passed to the chores thread is dropped, or the log has stopped.
     pub(crate) async fn dropped(&self) {
         let (wake, woken) = oneshot::channel();
         self.ask(Chore::Wake(wake));
         woken.await.unwrap_or_default();
     }
 
-    /// Does the same with whole states.
+    /// Drops whole shard states on the chores thread.
     pub(crate) fn drop_states_elsewhere(&self, states: &mut Vec<ShardState>) {
         for state in states.drain(..) {
             self.ask(Chore::DropState(Box::new(state)));
         }
     }
 
-    /// Runs a memory purge once everything handed over so far is dropped.
+    /// Runs a memory purge on the chores thread, after the drops that are already queued.
     pub(crate) fn purge_after_drops(&self, purge: crate::memory::purge::Purge) {
         self.ask(Chore::PurgeMemory(purge));
     }
 
-    /// Writes and syncs what is queued, and ends the threads.
+    /// Writes and syncs the queued records, and ends the threads.
     pub(crate) fn stop(&self) {
         if self.stopping.swap(true, Ordering::AcqRel) {
             return;
@@ -263,11 +264,11 @@ impl LogWriter {
         );
         match (std::mem::replace(was_full, outcome.is_err()), outcome) {
             (true, Ok(())) => info!("the log has free space again: accepting writes"),
-            (false, Err(failure @ WalError::NoRoom { .. })) => warn!(
+            (false, Err(failure @ WalError::NoSpace { .. })) => warn!(
                 %failure,
                 "no space for the next log segment: writes will be refused once the current one is full"
             ),
-            (_, Ok(()) | Err(WalError::NoRoom { .. })) => {}
+            (_, Ok(()) | Err(WalError::NoSpace { .. })) => {}
             (_, Err(failure)) => return Err(failure),
         }
         Ok(())

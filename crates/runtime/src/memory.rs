@@ -1,7 +1,9 @@
-//! Compares the resident memory of this process with its limit, for all limits that are local to a node.
+//! Measures the resident memory of this process against its memory limit. All the memory limits that a node enforces on its own, without
+//! the Raft log, depend on this measurement.
 //!
-//! Each measurement is a [`Usage`]. It decides which large requests run ([`base::spare`]), when slow jobs start ([`job_gate`]),
-//! when freed memory is returned ([`purge`]), and how far the budget of clients shrinks. [`node::NodeMemory`] has the limits on data.
+//! Each measurement is a [`ProcessUsage`]. It decides which large requests run ([`base::spare`]), when slow jobs start
+//! ([`node::JobGate`]), when freed memory is returned ([`purge`]), and how far the memory budget of clients shrinks. The limits on data
+//! are in [`node::NodeMemory`].
 
 pub(crate) mod defrag;
 pub(crate) mod huge_pages;
@@ -9,92 +11,37 @@ pub(crate) mod job_gate;
 pub(crate) mod limit;
 pub(crate) mod purge;
 
-use std::collections::VecDeque;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use base::lock;
+use node::ProcessUsage;
 
 use crate::store::{Running, Store};
 
-/// What a job may take even on a full node: a script's heap, the reply to a call, its own reply, and their copies.
-const JOB_BYTES: u64 = 256 << 20;
-/// With less free memory than this, memory is short.
-const SHORT_BYTES: u64 = JOB_BYTES + JOB_BYTES / 2;
-/// With less than this, it is measured often: a few large requests can fill half of a small process within a second.
+/// With less free memory than this, the process is measured often. A few large requests can fill half of a small process within a second.
 const NEAR_BYTES: u64 = 640 << 20;
-/// A surge is this much more overhead than in one of the last [`SAMPLES`], while memory is short.
-const SURGE_BYTES: u64 = 48 << 20;
-const SAMPLES: usize = 5;
-/// See [`RELEASES_MEDIUM`].
+/// [`RELEASES_MEDIUM`] is set while the process has less than this left below its memory limit.
 const RELEASING_BYTES: usize = 320 << 20;
 
-/// Tells the allocator to return the pages of medium blocks as they are freed. A node sets it while it has less than 320 MiB to spare.
+/// Whether the allocator should return the pages of medium-sized blocks to the operating system as soon as they are freed, as it always
+/// does for large blocks. A node sets this while it is less than 320 MiB below its memory limit.
 pub static RELEASES_MEDIUM: AtomicBool = AtomicBool::new(false);
 
-/// The memory of the process at one moment.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Usage {
-    limit_bytes: Option<u64>,
-    resident_bytes: u64,
-    /// The resident memory that is not data.
-    overhead_bytes: u64,
-    /// The most by which that exceeds one of the last [`SAMPLES`].
-    rise_bytes: u64,
-}
-
-impl Usage {
-    fn has_free(self, bytes: u64) -> bool {
-        (self.limit_bytes).is_none_or(|limit| self.resident_bytes + bytes <= limit)
-    }
-
-    fn has_surge(self) -> bool {
-        !self.has_free(SHORT_BYTES) && self.rise_bytes > SURGE_BYTES
-    }
-}
-
-/// The recent samples, newest first.
-#[derive(Default)]
-pub(crate) struct Monitor(Mutex<VecDeque<Usage>>);
-
-impl Monitor {
-    /// Records a measurement and the current limit.
-    fn sample(&self, limit_bytes: Option<u64>, mut usage: Usage) {
-        usage.limit_bytes = limit_bytes;
-        let mut samples = lock(&self.0);
-        samples.push_front(usage);
-        samples.truncate(SAMPLES);
-    }
-
-    fn latest(&self) -> Usage {
-        lock(&self.0).front().copied().unwrap_or_default()
-    }
-
-    fn usage(&self, resident_bytes: u64, data_bytes: u64) -> Usage {
-        let mut usage = self.latest();
-        usage.resident_bytes = resident_bytes;
-        usage.overhead_bytes = resident_bytes.saturating_sub(data_bytes);
-        let least = lock(&self.0).iter().map(|it| it.overhead_bytes).min();
-        usage.rise_bytes = least.map_or(0, |it| usage.overhead_bytes.saturating_sub(it));
-        usage
-    }
-}
-
-/// 0 if the system does not report it.
+/// The resident memory of the process; 0 if the system does not report it.
 pub(crate) fn resident_bytes() -> u64 {
     platform::Process::current().resident_bytes().unwrap_or(0)
 }
 
 impl Running {
-    /// Takes a sample with the current limit. Call it before the first request, and then once a second.
+    /// Adds a measurement to the monitor's history, with the process's current memory limit. Call it before the first request, and then
+    /// once a second.
     pub(crate) fn sample_memory(&self, limit_bytes: Option<u64>) {
         self.monitor.sample(limit_bytes, self.usage());
         self.usage();
     }
 
-    /// Measures the process, and updates [`base::spare`].
-    pub(crate) fn usage(&self) -> Usage {
+    /// Measures the process, and updates the spare memory from which large requests reserve ([`base::spare`]).
+    pub(crate) fn usage(&self) -> ProcessUsage {
         let usage = (self.monitor).usage(resident_bytes(), self.memory.used_bytes() as u64);
         if let Some(limit_bytes) = usage.limit_bytes {
             let spare = &self.memory.spare;
@@ -109,20 +56,21 @@ impl Running {
 }
 
 impl Store {
-    /// The memory of the data that cannot spill; `None` without tiering.
+    /// The memory of the data that cannot be spilled to the disk; `None` without tiering.
     pub fn pinned_bytes(&self) -> Option<u64> {
         Some(self.tier_status()?.pinned_bytes())
     }
 
-    /// It has the disk limit even before the shards run, because placement depends on that.
-    pub(crate) fn tier_status(&self) -> Option<meta::TierStatus> {
-        let mut empty = meta::TierStatus::default();
+    /// The tiering status. It includes the disk limit even before the shards run, because replica placement depends on that limit.
+    pub(crate) fn tier_status(&self) -> Option<cluster_map::TierStatus> {
+        let mut empty = cluster_map::TierStatus::default();
         empty.disk.limit_bytes = self.config().tiering.disk_limit_bytes?;
         self.running()
             .map_or(Some(empty), |it| it.memory.tier_status())
     }
 
-    /// Keeps measuring the process, purges in a surge, and reports the resident memory. A `limit_bytes` of 0 means none.
+    /// Measures the process forever, and passes its resident memory to `report`. Starts a purge if memory is short and the overhead beyond
+    /// the data has risen suddenly. `limit_bytes` is the memory limit of the process, or 0 if it has none.
     pub async fn watch_memory(&self, limit_bytes: usize, report: impl Fn(usize)) {
         loop {
             let usage = self.running().map(Running::usage).unwrap_or_default();

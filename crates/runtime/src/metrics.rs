@@ -1,4 +1,4 @@
-//! The process's measurements of consensus, storage and transactions across shards. Nothing decides by them.
+//! The process's metrics of consensus, storage and cross-shard transactions. No decision depends on them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use platform::Stopwatch;
 use crate::Store;
 use crate::cell::Cell;
 
-/// Counts since the process started.
+/// The metrics since the process started.
 pub static METRICS: Metrics = Metrics {
     fsync: Histogram::new(),
     tier_read: Histogram::new(),
@@ -25,12 +25,12 @@ pub static METRICS: Metrics = Metrics {
     cross_shard: [const { AtomicU64::new(0) }; _],
 };
 
-/// See [`METRICS`].
+/// The counters and histograms of the process. The only instance is [`METRICS`].
 #[derive(Debug)]
 pub struct Metrics {
-    /// The syncs of the log.
+    /// The durations of log syncs.
     pub fsync: Histogram,
-    /// The reads of value segments.
+    /// The durations of disk reads of tiered values.
     pub tier_read: Histogram,
     commit: Histogram,
     snapshot: Histogram,
@@ -40,7 +40,7 @@ pub struct Metrics {
     /// Lines that did not reach standard error or the log file.
     pub log_lines_dropped: AtomicU64,
     lock_wait: Histogram,
-    /// By [`Counter`].
+    /// Indexed by [`Counter`].
     cross_shard: [AtomicU64; Counter::WritePauses as usize + 1],
 }
 
@@ -69,39 +69,39 @@ impl Counter {
 /// This node's part in transactions across shards. Each value can be summed over the nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct CrossShardStats {
-    /// The transactions that it completed on several shards, including read-only ones.
+    /// The transactions on several shards that this node has completed, including read-only ones.
     pub transactions: u64,
-    /// The commands in them.
+    /// The commands in those transactions.
     pub commands: u64,
-    /// The attempts that met a conflict.
+    /// The attempts that ended in a conflict.
     pub conflicts: u64,
-    /// The waits of its clients for locks.
+    /// How often this node's clients have waited for locks.
     pub lock_waits: u64,
-    /// Their total duration.
+    /// The total duration of those waits.
     pub lock_wait_micros: u64,
-    /// The transactions that it resolved at their home after their timeout.
+    /// How often this node, as a shard's leader, has taken over a timed-out transaction to commit or abort it.
     pub recoveries: u64,
     /// How often an export or `KEYS` locked all shards.
     pub write_pauses: u64,
-    /// The transactions that hold or await locks now, on each shard that it leads.
+    /// The transactions that hold or await locks now, summed over the shards that this node leads.
     pub lock_holders: usize,
-    /// The decision records on those shards now.
+    /// The commit decisions that those shards still keep, because another shard of the transaction may not know them yet.
     pub decision_records: usize,
 }
 
-/// The elapsed time of work that more cores cannot share, since the start.
+/// The time spent since startup on serial work, which more cores would not speed up.
 #[derive(Clone, Copy, Debug)]
 pub struct SerialTimes {
-    /// In turns and jobs, summed over the shards. A shard runs one of each at a time.
+    /// The time in turns and jobs, summed over the shards. A shard runs one turn and one job at a time.
     pub turns: Duration,
-    /// Applying entries, in turns or on workers, summed over the shards. The shard's reads wait meanwhile.
+    /// The time spent applying entries, in turns or on workers, summed over the shards. The shard's reads wait meanwhile.
     pub apply: Duration,
-    /// On the connections to other nodes, which the first core runs.
+    /// The time spent on the connections to other nodes, which the first core serves.
     pub peers: Duration,
 }
 
 impl Store {
-    /// See [`SerialTimes`].
+    /// The time that this node has spent on work that cannot be parallelized.
     pub fn serial_times(&self) -> SerialTimes {
         let sum = |of: fn(&Cell) -> &AtomicU64| {
             let nanos = self
@@ -117,7 +117,7 @@ impl Store {
         }
     }
 
-    /// The counters are those since the start or [`Store::reset_cross_shard_stats`].
+    /// The metrics of cross-shard transactions, since startup or [`Store::reset_cross_shard_stats`].
     pub fn cross_shard_stats(&self) -> CrossShardStats {
         let (mut lock_holders, mut decision_records) = (0, 0);
         for (keyspace, status) in self.keyspace_metrics().zip(self.statuses()) {
@@ -139,7 +139,7 @@ impl Store {
         }
     }
 
-    /// `CONFIG RESETSTAT`.
+    /// Resets the counters of cross-shard transactions, for `CONFIG RESETSTAT`.
     pub fn reset_cross_shard_stats(&self) {
         for counter in &METRICS.cross_shard {
             counter.store(0, Ordering::Relaxed);
@@ -160,7 +160,7 @@ pub(crate) fn note_event(event: Event) {
     }
 }
 
-/// A wait for locks since that moment, which is recorded when this is dropped.
+/// A wait for locks that began at that instant. Its duration is recorded on drop.
 pub(crate) struct LockWait(pub(crate) Instant);
 
 impl Drop for LockWait {
@@ -173,7 +173,7 @@ impl Drop for LockWait {
 }
 
 impl Metrics {
-    /// Each with its name and description.
+    /// All counters, each with its Prometheus name and description.
     pub fn counters(&self) -> [(&'static str, &'static str, &AtomicU64); 4] {
         [
             (
@@ -199,7 +199,7 @@ impl Metrics {
         ]
     }
 
-    /// Each with its name and description.
+    /// All histograms, each with its Prometheus name and description.
     pub fn histograms(&self) -> [(&'static str, &'static str, &Histogram); 5] {
         [
             (
@@ -248,16 +248,16 @@ fn increment(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
 
-/// In seconds.
+/// The upper bounds of the histogram buckets, in seconds.
 const BOUNDS: [f64; 19] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 10.0, 30.0, 60.0, 300.0,
 ];
 
-/// Durations, which any thread may record.
+/// A histogram of durations, which any thread may update.
 #[derive(Debug)]
 pub struct Histogram {
-    /// The last is for durations beyond all bounds.
+    /// The last bucket counts the durations above all bounds.
     counts: [AtomicU64; BOUNDS.len() + 1],
     sum_nanos: AtomicU64,
 }

@@ -1,6 +1,7 @@
-//! The [`Store`] of a state that is rebuilt outside a node: by a restore, a verification or a rescue.
+//! The [`Store`] to which a shard's state spills its values when the state is rebuilt outside a running node: to restore or verify a
+//! backup, or to rescue the data of a node.
 //!
-//! Its segments are unnamed temporary files. Each goes with its last value, and none outlives the process.
+//! Its segments are unnamed temporary files. Each is deleted with its last value, and none outlives the process.
 
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::Path;
@@ -12,33 +13,34 @@ use node::tiering::{Settings, Tiering};
 use platform::temporary::{self, TemporaryFile};
 use wal::ReadOnlyDisk;
 
-/// The states together take half of the memory limit beyond this, which is for the process and the objects in flight.
+/// The memory reserved for the process and for backup objects in flight. All states together may use half of the rest of the limit.
 const RESERVED_BYTES: usize = 192 << 20;
-/// A spill frees this fraction of the target more than it must.
+/// A spill brings the memory use `target_bytes / SLACK_DIVISOR` below `target_bytes`, so that the next spill is not due at once.
 const SLACK_DIVISOR: usize = 64;
 /// Smaller values stay in memory.
 const MIN_BYTES: usize = 128;
-/// A segment has this size for each one in use, so that few files are open; and at most the second size.
+/// The size step and the maximum size of a segment. A new segment's size is the step times the number of segments in use, so segments grow
+/// with the data and few files are open.
 const SEGMENT_BYTES: [usize; 2] = [16 << 20, 2 << 30];
 
-/// See the module.
+/// Spills the values of one state to temporary files when the state exceeds its share of the memory.
 pub struct Scratch {
     target_bytes: usize,
-    /// The most memory that the state may take after a write has failed.
+    /// The most memory that the state may use after a write to the disk has failed.
     ceiling_bytes: usize,
     counters: Arc<Counters>,
-    /// The segments of a stopped node.
+    /// The value segments in a stopped node's directory, if the state's snapshot refers to them.
     source: Option<Arc<dyn Store>>,
     written: Mutex<Written>,
-    /// Why a write has failed.
+    /// The error of the first failed write.
     failure: OnceLock<String>,
 }
 
 #[derive(Default)]
 struct Written {
-    /// Their ids are their positions. Those of a node are random.
+    /// A segment's id is its position here. The segments of a node have random ids instead.
     segments: Vec<Weak<Segment>>,
-    /// The last of them, and the size at which it is full.
+    /// The segment that is being written, and the size at which it is full.
     current: Option<(Arc<Segment>, Arc<File>, u64)>,
 }
 
@@ -53,12 +55,14 @@ impl SegmentFile for File {
 }
 
 impl Scratch {
-    /// For the only state in memory, which comes from a plain snapshot.
+    /// A store for the only state that the process holds in memory. The state's snapshot must contain all its values, and not refer to
+    /// value segments.
     pub fn store() -> Arc<dyn Store> {
         Scratch::shared_by(1, None)
     }
 
-    /// Returns a store for each of so many states, whose snapshots name segments in that directory. It is only read.
+    /// Returns a function that creates the store for each of `states` states. Their snapshots refer to the value segments in `directory`,
+    /// which is only read.
     pub(crate) fn reading(
         directory: &Path,
         states: usize,

@@ -1,6 +1,6 @@
-//! The threads that make, send and receive snapshots.
+//! The threads that take, send and receive snapshots.
 //!
-//! One drives the [`Snapshotter`], the other [`Transfers`]. So neither waits for the other, and no core for either.
+//! One thread drives the [`Snapshotter`], and another the [`Transfers`]. So neither waits for the other, and no core waits for either.
 
 pub(crate) mod saves;
 mod tiering;
@@ -23,12 +23,16 @@ use crate::snapshots::transfers::{Job, TransferQueue};
 use crate::store::Store;
 
 /// The longest pause between two steps.
-const PAUSE_MOST: Duration = Duration::from_millis(2);
-/// Steps pause for this long after a thread has waited for a keyspace. An idle node makes its snapshots at full speed.
+const PAUSE_MAX: Duration = Duration::from_millis(2);
+/// Once another thread has had to wait for a keyspace's lock, the snapshot thread pauses between its steps for this long. An idle node thus
+/// takes its snapshots at full speed.
 const PAUSES_AFTER_CONTENTION: Duration = Duration::from_millis(5);
-/// After [`SnapshotThreads::begin`], nothing is written for this long or until [`SnapshotThreads::resume`]. The next snapshots of
-/// the same cut would wait for the disk while clients' writes are paused, and a cut that fails needs no files.
-const CUT_HOLD: Duration = Duration::from_millis(500);
+/// After [`SnapshotThreads::begin`], no snapshot is written for this long, or until [`SnapshotThreads::resume`].
+///
+/// A *capture* begins snapshots of all shards at one moment, for a backup, and clients' writes are paused until all have begun. If the
+/// thread already wrote the first snapshots, the other shards would wait for the disk before they could begin. Also, a capture that fails
+/// needs no files.
+const CAPTURE_HOLD: Duration = Duration::from_millis(500);
 
 /// A snapshot that is complete and synced.
 pub(crate) struct DurableSnapshot {
@@ -40,10 +44,12 @@ pub(crate) struct DurableSnapshot {
 /// A caller of [`SnapshotThreads::request`].
 type Waiter = oneshot::Sender<Result<DurableSnapshot, SnapshotFailure>>;
 
-/// Resolves when a snapshot is durable. While it exists, no other snapshot replaces that one.
+/// Resolves when a snapshot that has begun is durable. While the `Pin` exists, the snapshot is *pinned*: `begin` does not replace it with a
+/// newer one.
 pub(crate) type Pin = oneshot::Receiver<Result<DurableSnapshot, SnapshotFailure>>;
 
-/// The log index of a snapshot that has begun; `None` if an earlier one is pinned.
+/// The log index and the `Pin` of a snapshot that has begun; `None` if none can begin, because an older snapshot of the shard is in
+/// progress and pinned.
 type Begun = Result<Option<(u64, Pin)>, SnapshotFailure>;
 
 /// A caller of [`SnapshotThreads::begin`].
@@ -53,7 +59,7 @@ struct Beginning {
     begun: oneshot::Sender<Begun>,
 }
 
-/// The two threads, and those of [`tiering`].
+/// The snapshot thread, the transfer thread, and the threads of [`tiering`].
 pub(crate) struct SnapshotThreads {
     demands: Arc<Demands>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -61,7 +67,7 @@ pub(crate) struct SnapshotThreads {
     pub(crate) files: Arc<Snapshots<RealDisk>>,
 }
 
-/// What the thread that makes snapshots is told.
+/// The requests to the snapshot thread.
 #[derive(Default)]
 struct Demands {
     state: Mutex<DemandState>,
@@ -70,14 +76,14 @@ struct Demands {
 
 #[derive(Default)]
 struct DemandState {
-    /// Of these one is wanted at once.
+    /// The shards that need a snapshot at once.
     shards: BTreeSet<ShardId>,
-    /// At most one for each client.
+    /// The callers that wait for a snapshot of each shard; at most one for each client.
     waiters: BTreeMap<ShardId, Vec<Waiter>>,
     beginnings: Vec<Beginning>,
-    /// The other ends of the [`Pin`]s.
+    /// The senders for the [`Pin`]s.
     pins: BTreeMap<ShardId, Vec<Waiter>>,
-    /// See [`CUT_HOLD`].
+    /// See [`CAPTURE_HOLD`].
     held_until: Option<Instant>,
     stopping: bool,
 }
@@ -125,7 +131,7 @@ impl Demands {
             let pinned = |at| {
                 let (waiter, pin) = oneshot::channel();
                 let mut state = lock(&self.state);
-                state.held_until = Some(Instant::now() + CUT_HOLD);
+                state.held_until = Some(Instant::now() + CAPTURE_HOLD);
                 let pins = state.pins.entry(shard).or_default();
                 pins.retain(|pin| !pin.is_closed());
                 pins.push(waiter);
@@ -136,8 +142,8 @@ impl Demands {
         }
     }
 
-    /// Whether writing is held back for a cut. If so, waits for the next demand or the end of that.
-    fn waits_for_cut(&self) -> bool {
+    /// Whether writing is [held back](CAPTURE_HOLD) for a capture. If so, first waits for the next request or the end of the hold.
+    fn waits_for_capture(&self) -> bool {
         let state = lock(&self.state);
         let until = state.held_until;
         let Some(left) = until.and_then(|until| until.checked_duration_since(Instant::now()))
@@ -150,7 +156,7 @@ impl Demands {
         true
     }
 
-    /// Waits for a demand, or until that has passed; none once all is to stop.
+    /// Waits for a request or the timeout, and returns the shards that need a snapshot. Returns `None` once the node is stopping.
     fn wait(&self, timeout: Duration) -> Option<BTreeSet<ShardId>> {
         let state = lock(&self.state);
         let idle = |state: &mut DemandState| {
@@ -220,7 +226,7 @@ impl SnapshotThreads {
         outcome.await.unwrap_or(Err(SnapshotFailure::Stopping))
     }
 
-    /// The cut is over, so the snapshots that have begun may be written.
+    /// Lets the snapshots that have begun be written, because the capture has begun all of them or has failed.
     pub(crate) fn resume(&self) {
         lock(&self.demands.state).held_until = None;
         self.demands.changed.notify_one();
@@ -231,13 +237,13 @@ impl SnapshotThreads {
         self.demands.is_pinned(shard)
     }
 
-    /// A new snapshot of the shard is needed.
+    /// Requests a snapshot of the shard, without waiting for it.
     pub(crate) fn want(&self, shard: ShardId) {
         lock(&self.demands.state).shards.insert(shard);
         self.demands.changed.notify_one();
     }
 
-    /// Ends the threads; what is under way is given up.
+    /// Ends the threads, and abandons the snapshots and transfers in progress.
     pub(crate) fn stop(&self) {
         self.demands.stop();
         self.transfers.post(Job::Stop);
@@ -267,7 +273,7 @@ fn run(
     let (mut writing_since, mut pauses_until) = (None, Duration::ZERO);
     while !demands.is_stopping() {
         demands.begin_snapshots(&mut snapshotter, driver);
-        if demands.waits_for_cut() {
+        if demands.waits_for_capture() {
             continue;
         }
         let began = SystemClock.monotonic();
@@ -278,7 +284,8 @@ fn run(
                     snapshotter.plan(wanted, waiters.keys().copied(), driver);
                 }
             }
-            // The keyspace's lock is not fair: a pause lets the cores go first, and usually leaves them half of the time.
+            // The keyspace's lock is not fair, so pause to let the cores take it. The pause is usually as long as the step was, which
+            // leaves the lock to the cores for half of the time.
             SnapshotStep::Working => {
                 writing_since.get_or_insert(began);
                 let now = SystemClock.monotonic();
@@ -290,7 +297,7 @@ fn run(
                 }
                 if now < pauses_until {
                     let divisor = if snapshotter.is_pressing() { 8 } else { 1 };
-                    std::thread::sleep(PAUSE_MOST.min((now - began) / divisor));
+                    std::thread::sleep(PAUSE_MAX.min((now - began) / divisor));
                 }
             }
             SnapshotStep::Done(_, Err(SnapshotFailure::Stopping)) => demands.stop(),

@@ -1,4 +1,4 @@
-//! How a store comes to hold data: [`node::startup`] on the real disk, and the threads that follow.
+//! Starts a node's store: runs [`node::startup`] on the real disk, and then starts the threads.
 
 pub(crate) mod crashes;
 
@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::{Clock, NodeId, Rng};
-use meta::ClusterMap;
-use node::startup::{self, Dirs, Progress, Recovered, UnsyncedMarker};
+use cluster_map::ClusterMap;
+use node::UnsyncedMarker;
+use node::startup::{self, Dirs, Progress, Recovered};
 use node::{LogLimits, NodeLog, NodeMemory, SnapshotPolicy, TurnConfig};
 use shard::Shard;
 use thiserror::Error;
@@ -22,13 +23,13 @@ use crate::startup::crashes::Crashes;
 use crate::store::cells::Cells;
 use crate::store::{Running, Store};
 
-/// What takes longer than this tells how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(2);
+/// A startup that takes longer than this logs its progress at this interval.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The node's data cannot be opened.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// What is on disk is damaged, cannot be read or written, or is not what was expected.
+    /// The files are damaged, cannot be read or written, or have unexpected content.
     #[error(transparent)]
     Data(#[from] startup::OpenError),
     /// A thread could not be started.
@@ -36,7 +37,7 @@ pub enum OpenError {
     Thread(std::io::Error),
 }
 
-/// What a node holds, read from its disk.
+/// The replicas and the log that were recovered from a node's disk, before they start.
 pub struct Opened {
     pub(crate) recovered: Recovered<RealDisk>,
     marker: UnsyncedMarker<RealDisk>,
@@ -60,11 +61,11 @@ impl Opened {
 }
 
 impl Store {
-    /// Makes a node a founder of the cluster with that map: the empty state of its replicas and an empty
-    /// log, on disk. See [`node::startup::found`].
+    /// Bootstraps this node as an initial member of the cluster with that map: writes the empty state of its replicas, and an empty log.
+    /// See [`node::startup::found`].
     ///
     /// # Errors
-    /// [`OpenError::Data`].
+    /// [`OpenError::Data`] if the files cannot be written.
     pub fn found(
         dirs: &Dirs,
         segment_size_bytes: u64,
@@ -81,25 +82,25 @@ impl Store {
         )?)
     }
 
-    /// Makes a node ready to join a cluster. See [`node::startup::join`].
+    /// Prepares this node's directories for joining a cluster. See [`node::startup::join`].
     ///
     /// # Errors
-    /// [`OpenError::Data`].
+    /// [`OpenError::Data`] if the files cannot be written.
     pub fn join(dirs: &Dirs, segment_size_bytes: u64) -> Result<(), OpenError> {
         let options = wal::Options { segment_size_bytes };
         Ok(startup::join(&Arc::new(RealDisk), dirs, options)?)
     }
 
-    /// Reads snapshots and log.
+    /// Loads the snapshots, and replays the log.
     ///
     /// # Errors
-    /// [`OpenError::Data`]: what is on disk is damaged or cannot be read; the node must not start.
+    /// [`OpenError::Data`] if the files are damaged or cannot be read. The node must not start then.
     pub fn open(&self, dirs: &Dirs) -> Result<Opened, OpenError> {
         let config = self.config();
         let mut random = Rng::new(config.random_seed);
         let started = Instant::now();
-        let mut told = started;
-        // Snapshots load in the middle of the replay, and their time is not part of its cost.
+        let mut logged_at = started;
+        // Snapshots are loaded in the middle of the replay. `loading` sums that time, to subtract it from the duration of the replay.
         let (mut loading, mut last_step) = (Duration::ZERO, None);
         let directory = dirs.log.parent().unwrap_or(&dirs.log);
         let crashes = Arc::new(Crashes::open(
@@ -132,9 +133,9 @@ impl Store {
                 {
                     loading += at.elapsed();
                 }
-                if told.elapsed() >= TELL_EVERY {
-                    told = Instant::now();
-                    tell_progress(progress);
+                if logged_at.elapsed() >= PROGRESS_INTERVAL {
+                    logged_at = Instant::now();
+                    log_progress(progress);
                 }
             },
             &mut |entry, rest| crashes.around(entry, rest),
@@ -147,7 +148,7 @@ impl Store {
             self.fsync(),
             platform::boot_id().as_deref(),
         )?;
-        tell_found(&recovered, started);
+        log_recovered(&recovered, started);
         Ok(Opened {
             recovered,
             marker,
@@ -157,15 +158,14 @@ impl Store {
         })
     }
 
-    /// Starts the shards of the cluster, with the replicas that were found, and their threads.
-    /// `on_failure` is called, by any thread, when the log can no longer be written: the process must
-    /// end then, at once.
+    /// Starts the shards of the cluster with the recovered replicas, and starts their threads. Any thread calls `on_failure` when the log
+    /// can no longer be written. The process must then exit at once.
     ///
     /// # Errors
-    /// [`OpenError`].
+    /// [`OpenError`] if the replicas or a thread cannot be started.
     ///
     /// # Panics
-    /// When called twice.
+    /// If it is called twice.
     pub fn start(
         self: &Arc<Store>,
         opened: Opened,
@@ -198,7 +198,7 @@ impl Store {
             .collect();
         let cells = Cells::new(shards, random);
         for (cell, _) in cells.iter().zip(replayed).filter(|(_, was)| *was) {
-            // Any one of them may have taken all of the time.
+            // The replay is not timed per shard, so each replayed shard is charged all of it.
             cell.add_replay_cost(replay);
         }
         self.known.adopt_layout(map);
@@ -221,8 +221,8 @@ impl Store {
             log,
             tiering: recovered.tiering,
             saves: Saves::default(),
-            monitor: crate::memory::Monitor::default(),
-            jobs: crate::memory::job_gate::JobGate::default(),
+            monitor: node::ProcessMonitor::default(),
+            jobs: crate::memory::job_gate::SharedJobGate::default(),
         });
         running.sample_memory(limit_bytes);
         let threads =
@@ -240,7 +240,7 @@ fn snapshot_bytes(recovered: &Recovered<RealDisk>) -> u64 {
         .sum()
 }
 
-fn tell_progress(progress: Progress) {
+fn log_progress(progress: Progress) {
     match progress {
         Progress::Snapshot {
             shard,
@@ -257,7 +257,7 @@ fn tell_progress(progress: Progress) {
     }
 }
 
-fn tell_found(recovered: &Recovered<RealDisk>, started: Instant) {
+fn log_recovered(recovered: &Recovered<RealDisk>, started: Instant) {
     if let Some(torn) = &recovered.log.torn {
         warn!(
             file = %torn.file.display(),

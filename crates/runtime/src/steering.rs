@@ -1,6 +1,6 @@
-//! The task that drives [`node::Supervisor`].
+//! The control task, which drives [`node::Supervisor`]: the node's membership, balancing and admin logic.
 //!
-//! It runs on the thread of the peers; once the node serves, its disk writes run on other threads.
+//! The task runs on the thread of the peer connections. Once the node serves, its disk writes run on other threads.
 
 mod files;
 pub(crate) mod vitals;
@@ -12,14 +12,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use base::{Clock, Moment, lock};
-use meta::NodeStatus;
+use cluster_map::NodeStatus;
 use node::startup::Dirs;
 use node::wire::Kind;
 use node::{
     AdminCommand, AuditClass, ClusterSide, ClusterView, ControlConfig, ControlInput, HostState,
     HostView, Io, Supervisor, SupervisorError, dispatch,
 };
-use peer::{ClusterSummary, ForeignNode, HangUp, PeerState, Peers};
+use peer::{ClusterSummary, ForeignNode, HangUp, PeerState, Peers, Refusal};
 use shard::Ticket;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -37,22 +37,22 @@ use files::Files;
 /// The task counts as stalled after this time and two heartbeats without a tick.
 const STALLED: Duration = Duration::from_millis(2500);
 
-/// When that will be, and its thread.
+/// The time at which the task counts as stalled, and the task's thread.
 type StallDeadline = Arc<Mutex<Option<(Duration, platform::Thread)>>>;
 
-/// The node cannot go on.
+/// Why the node must stop.
 #[derive(Debug, Error)]
 pub enum SteeringError {
-    /// Its folder cannot be read or written.
+    /// The data directory cannot be read or written.
     #[error(transparent)]
     Supervisor(#[from] SupervisorError),
-    /// Its data cannot be opened.
+    /// The node's data cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The cluster refuses it for good.
+    /// The cluster has permanently refused this node.
     #[error("shutting down: {0}")]
     Refused(String),
-    /// Another of its tasks has ended.
+    /// Another task of the node has ended.
     #[error("shutting down: {0}")]
     Stopped(&'static str),
 }
@@ -62,7 +62,7 @@ enum Input {
     Admin(AdminCommand, oneshot::Sender<Result<String, String>>),
 }
 
-/// A way to the task, for any thread.
+/// A handle through which any thread sends inputs to the control task.
 #[derive(Clone)]
 pub struct Helm {
     inputs: mpsc::UnboundedSender<Input>,
@@ -71,8 +71,7 @@ pub struct Helm {
 }
 
 impl Helm {
-    /// Has something done that an operator wants. What comes of it is JSON, or a refusal that begins with a
-    /// word in capitals.
+    /// Runs an admin command. The result is JSON, or an error text that begins with an upper-case error code.
     pub fn ask(
         &self,
         command: AdminCommand,
@@ -87,42 +86,42 @@ impl Helm {
         }
     }
 
-    /// See [`ControlInput::HoldJoins`].
+    /// Sets whether this node keeps others from joining while it is the only member, because it is still loading the data of a Redis.
     pub fn hold_joins(&self, is_held: bool) {
-        self.tell(ControlInput::HoldJoins(is_held));
+        self.send(ControlInput::HoldJoins(is_held));
     }
 
-    pub(crate) fn tell(&self, input: ControlInput) {
+    pub(crate) fn send(&self, input: ControlInput) {
         if self.inputs.send(Input::Control(Box::new(input))).is_err() {
             debug!("dropped a control event during shutdown");
         }
     }
 
-    /// Whether the thread of the task waits for I/O or a lock, so that the view is outdated and the peers take this node for dead.
+    /// Whether the task's thread is blocked on I/O or a lock. The view is then outdated, and the peers consider this node down.
     pub fn is_stalled(&self) -> bool {
         let stalls_at = *lock(&self.stalls_at);
         stalls_at.is_some_and(|(at, thread)| now() >= at && thread.is_runnable() != Some(true))
     }
 
-    /// What is known of the cluster.
+    /// This node's view of the cluster, which the task keeps up to date.
     pub fn view(&self) -> watch::Receiver<ClusterView> {
         self.view.clone()
     }
 }
 
 impl Store {
-    /// See [`ControlInput::Audited`].
+    /// Records a client's admin command in the cluster's event history. `text` names the client and the command.
     pub fn note_audited(&self, class: AuditClass, text: String) {
         if let Some(helm) = self.traffic.helm.get() {
-            helm.tell(ControlInput::Audited(class, text));
+            helm.send(ControlInput::Audited(class, text));
         }
     }
 }
 
-/// What the task works with.
+/// The state of the control task.
 pub struct Steering {
     store: Arc<Store>,
-    folder: Arc<DataDir>,
+    data_dir: Arc<DataDir>,
     supervisor: Supervisor<RealDisk>,
     /// The recovered replicas, while they wait to be started.
     opened: Option<Opened>,
@@ -138,15 +137,16 @@ pub struct Steering {
 }
 
 impl Steering {
-    /// Takes what the node's folder says. Where the node belongs to a cluster and knows its map, the
-    /// shards are recovered before this returns, and started unless a sole voter must wait for other nodes.
-    /// `on_failure` is called, by any thread, when the log can no longer be written.
+    /// Opens the node's data directory. If the node belongs to a cluster and knows its map, the shards are recovered before this returns.
+    /// They are also started, unless the node is a shard's only voter and must first learn from the other nodes that its data is not a
+    /// restored old copy. Any thread calls `on_failure` when the log can no longer be written.
     ///
     /// # Errors
-    /// [`SteeringError`].
+    /// [`SteeringError`] if the directory or its data cannot be opened, or an earlier start has recorded that the data must not be
+    /// served, for example because it is an old copy.
     pub fn start(
         store: Arc<Store>,
-        folder: Arc<DataDir>,
+        data_dir: Arc<DataDir>,
         identity: Identity,
         config: ControlConfig,
         on_failure: impl Fn(&str) + Send + Sync + 'static,
@@ -154,7 +154,7 @@ impl Steering {
         let segment_size_bytes = store.config().segment_size_bytes;
         let supervisor = Supervisor::open(
             Arc::new(RealDisk),
-            folder.path().to_owned(),
+            data_dir.path().to_owned(),
             wal::Options { segment_size_bytes },
             identity,
             config,
@@ -174,11 +174,11 @@ impl Steering {
         };
         store.traffic.helm.get_or_init(|| helm.clone());
         let mut steering = Steering {
-            files: Files::open(folder.path()),
+            files: Files::open(data_dir.path()),
             sampler: Sampler::default(),
             stalls_at: Arc::clone(&helm.stalls_at),
             store,
-            folder,
+            data_dir,
             supervisor,
             opened: None,
             on_failure: Arc::new(on_failure),
@@ -194,11 +194,11 @@ impl Steering {
         Ok((steering, helm))
     }
 
-    /// Goes on until the node cannot, with the reason.
+    /// Runs the task until the node must stop, and returns the reason.
     pub async fn run(mut self, peers: Peers, heartbeat: Duration) -> SteeringError {
         let mut ticks = ticks(heartbeat);
         let mut changed = peers.changed();
-        self.look_at_hosts(&peers);
+        self.report_hosts(&peers);
         self.tick(&peers);
         loop {
             self = match self.carry_out(&peers).await {
@@ -214,14 +214,14 @@ impl Steering {
                     if change.is_err() {
                         return SteeringError::Stopped("the peer transport has stopped");
                     }
-                    self.look_at_hosts(&peers);
+                    self.report_hosts(&peers);
                 }
                 due = ticks.tick() => {
                     *lock(&self.stalls_at) = Some((now() + STALLED + 2 * heartbeat, platform::Thread::current()));
                     self.files.flush(self.log_stall()).await;
                     self.tick(&peers);
                     if let Some(vitals) = self.sampler.sample(&self.store, &peers, due.elapsed()) {
-                        self.hear(ControlInput::Vitals(vitals));
+                        self.handle(ControlInput::Vitals(vitals));
                     }
                 }
             }
@@ -234,7 +234,7 @@ impl Steering {
         (delay.filter(|it| it.is_unfinished)).map_or(Duration::ZERO, |it| it.time)
     }
 
-    fn hear(&mut self, input: ControlInput) {
+    fn handle(&mut self, input: ControlInput) {
         self.supervisor.handle(moment(), input);
     }
 
@@ -250,28 +250,32 @@ impl Steering {
             }
             Input::Control(input) => *input,
         };
-        if matches!(input, ControlInput::Greeted(_)) && self.store.shards() > 0 {
-            // The peer is sent the last status, and must catch up to its commit indexes before it passes probes.
-            self.hear(ControlInput::Status(self.status()));
+        if matches!(input, ControlInput::Greeted(_)) && self.store.running_shards() > 0 {
+            // Refresh this node's status first. A new peer is sent that status, and its health probes fail until it has caught up to the
+            // commit indexes in it.
+            self.handle(ControlInput::Status(self.status()));
         }
         let is_loss = matches!(input, ControlInput::Lost(_));
-        self.hear(input);
-        // If another connection to the peer remains, its return is queued already, because the peers run on this
-        // thread. Probes must not see the state in between.
+        self.handle(input);
+        // If a connection was lost but another one to the same peer remains, the event that reports the peer as connected again is already
+        // queued, because the peer connections run on this thread. Handle it before the view is published, so that health probes do not see
+        // the peer as lost.
         if is_loss && let Ok(next) = self.inputs.try_recv() {
             self.take(next);
         }
     }
 
-    fn look_at_hosts(&mut self, peers: &Peers) {
+    fn report_hosts(&mut self, peers: &Peers) {
         self.compare_clocks(peers);
         let hosts = peers.hosts().into_iter().map(host_view);
-        self.hear(ControlInput::Hosts(hosts.collect()));
+        self.handle(ControlInput::Hosts(hosts.collect()));
         let refusal = peers.take_refusal();
         if let Some(HangUp::OldCopy(by)) = &refusal {
-            self.hear(ControlInput::RefusedAsCopy(by.to_string()));
+            self.handle(ControlInput::RefusedAsCopy(by.to_string()));
+        } else if let Some(HangUp::Refused(old @ Refusal::OldRelease { node_id, .. })) = &refusal {
+            self.handle(ControlInput::OldRelease(*node_id, old.to_string()));
         } else if let Some(member) = refusal.as_ref().and_then(HangUp::unproven_member) {
-            self.hear(ControlInput::Unproven(member.to_string()));
+            self.handle(ControlInput::Unproven(member.to_string()));
         }
         let foreign = peers.take_foreign();
         if !foreign.is_empty() {
@@ -280,7 +284,8 @@ impl Steering {
     }
 
     fn compare_clocks(&mut self, peers: &Peers) {
-        // In this order, control notices a pause in between.
+        // Read this node's clock last. If the process is paused between the two readings, the control logic then notices the pause from the
+        // time since its previous comparison, and ignores the peers' readings from before it.
         let (clocks, own) = (peers.clocks(), crate::clock::uncorrected());
         crate::clock::set_limits(self.supervisor.compare_clocks(own, clocks));
     }
@@ -299,11 +304,11 @@ impl Steering {
         });
         if self.supervisor.is_status_due(now, summaries.collect()) {
             let status = self.status();
-            self.hear(ControlInput::Status(status));
+            self.handle(ControlInput::Status(status));
             let alive = peers.statuses().into_iter();
             let alive = alive.filter(|peer| peer.state == PeerState::Alive);
             let round_trips = alive.filter_map(|peer| Some((peer.node_id, peer.rtt?)));
-            self.hear(ControlInput::RoundTrips(round_trips.collect()));
+            self.handle(ControlInput::RoundTrips(round_trips.collect()));
             self.compare_clusters(peers, peers.take_foreign());
         }
         if let Some(running) = self.store.running() {
@@ -312,13 +317,14 @@ impl Steering {
                 .note_statuses(self.supervisor.control().statuses());
         }
         self.purger.tick(&self.store, now);
-        self.hear(ControlInput::Tick);
-        self.hear(ControlInput::ShareEvents);
+        self.handle(ControlInput::Tick);
+        self.handle(ControlInput::ShareEvents);
     }
 
-    /// Refreshes the summary in this node's handshakes, and passes on those of other clusters.
+    /// Refreshes the cluster summary in this node's handshakes, and passes the summaries from nodes of other clusters to the supervisor.
     fn compare_clusters(&mut self, peers: &Peers, foreign: Vec<ForeignNode>) {
-        let Some(map) = (self.supervisor.control().map()).filter(|_| self.store.shards() > 0)
+        let Some(map) =
+            (self.supervisor.control().map()).filter(|_| self.store.running_shards() > 0)
         else {
             return;
         };
@@ -326,7 +332,7 @@ impl Steering {
         let summary = ClusterSummary {
             age: match map.founded_at {
                 Some(founded_at) => Some(SystemClock.now().since(founded_at)),
-                None => directory_age(self.folder.path()),
+                None => directory_age(self.data_dir.path()),
             },
             keys: shards.iter().map(|shard| shard.keys as u64).sum(),
             has_all_shards: shards.iter().all(|shard| shard.applied > 0),
@@ -348,9 +354,9 @@ impl Steering {
             foreign: foreign.collect(),
         };
         let outdated = peers.take_outdated();
-        self.hear(input);
+        self.handle(input);
         if !outdated.is_empty() {
-            self.hear(ControlInput::Outdated(outdated.into_iter().collect()));
+            self.handle(ControlInput::Outdated(outdated.into_iter().collect()));
         }
     }
 
@@ -378,12 +384,13 @@ impl Steering {
         }
     }
 
-    /// Runs work that may create and open the log. That waits for the disk, so it leaves the thread of the heartbeats.
+    /// Runs `work`, which may create and open the log, and so block on the disk. If the shards have not started but peers are connected,
+    /// `work` runs on another thread, because this one must keep sending heartbeats.
     async fn set_up<T: Send + 'static>(
         mut self,
         work: fn(&mut Steering) -> Result<T, SteeringError>,
     ) -> Result<(Steering, T), SteeringError> {
-        let may_block = self.store.shards() == 0 && self.store.has_peers();
+        let may_block = self.store.running_shards() == 0 && self.store.has_peers();
         let run = move || work(&mut self).map(|output| (self, output));
         if !may_block {
             return run();
@@ -442,7 +449,7 @@ impl Steering {
     fn start_shards(&mut self) -> Result<(), OpenError> {
         let mut opened = match self.opened.take() {
             Some(opened) => opened,
-            None => self.store.open(&Dirs::of(self.folder.path()))?,
+            None => self.store.open(&Dirs::of(self.data_dir.path()))?,
         };
         let Some(map) = self.supervisor.prepare_start(&mut opened.recovered) else {
             self.opened = Some(opened);
@@ -454,7 +461,7 @@ impl Steering {
     }
 }
 
-/// Stores the last events, such as the `SHUTDOWN` that stops the node.
+/// Writes the last audit events to the cluster's event history, such as the `SHUTDOWN` that stops the node.
 impl Drop for Steering {
     fn drop(&mut self) {
         self.inputs.close();
@@ -492,7 +499,7 @@ fn moment() -> Moment {
     }
 }
 
-/// Stands in for the age of a cluster that has not recorded its bootstrap.
+/// The age of the data directory, which substitutes for the age of a cluster that has not recorded its bootstrap time.
 fn directory_age(path: &Path) -> Option<Duration> {
     path.metadata().ok()?.created().ok()?.elapsed().ok()
 }

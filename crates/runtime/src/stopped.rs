@@ -1,7 +1,8 @@
-//! The state of a cluster as the data directories of its stopped nodes have it.
+//! Reads the state of a cluster from the data directories of its stopped nodes.
 //!
-//! Each shard comes from the replica that would win an election, with all of its log. Open transactions end as after a restart.
-//! Each key comes from its newest owner among those states.
+//! Each shard is read from the replica that would win an election, including all of that replica's log. Open transactions are resolved as
+//! after a restart. If a key is in the states of several shards, because one of them has missed a slot migration, it is taken from the
+//! shard that owned it last.
 
 mod owners;
 
@@ -11,8 +12,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::ShardId;
+use cluster_map::{ClusterMap, Role};
 use keyspace::ShardState;
-use meta::{ClusterMap, Role};
 use node::startup::{Dirs, OpenError, StoppedNode, StoredReplica, read_snapshot};
 use thiserror::Error;
 use wal::{DataDir, Holder, ReadOnlyDisk, SnapshotId};
@@ -23,7 +24,7 @@ use crate::Scratch;
 /// Why the directories cannot be read.
 #[derive(Debug, Error)]
 pub enum StoppedError {
-    /// A process has it locked.
+    /// A running process holds the directory's lock.
     #[error("the node of {} is running: stop it, or give its address as the source", .0.display())]
     Running(PathBuf),
     /// A file is missing or damaged.
@@ -32,28 +33,28 @@ pub enum StoppedError {
     /// A snapshot file is damaged.
     #[error("cannot read {}: {}", .0.display(), .1)]
     SetAside(PathBuf, Box<OpenError>),
-    /// Two of them have maps of different clusters.
+    /// Two directories have the maps of different clusters.
     #[error("{} and {} belong to different clusters", .0.display(), .1.display())]
     Clusters(PathBuf, PathBuf),
-    /// None has a cluster map.
+    /// No directory has a cluster map.
     #[error("none of the directories belongs to a cluster")]
     NoCluster,
-    /// No replica has that state.
+    /// No replica can supply the state at the requested index.
     #[error("no directory has shard {} at log index {index}; they have {}", shard.0, listed(ranges))]
     Index {
-        /// As asked for.
+        /// The requested shard.
         shard: ShardId,
-        /// As asked for.
+        /// The requested log index.
         index: u64,
         /// The first and last index of each replica.
         ranges: Vec<(u64, u64)>,
     },
-    /// The receiver of a state has failed, a temporary file cannot be written, or a value is damaged.
+    /// The callback that receives a state has failed, a temporary file cannot be written, or a value is damaged.
     #[error(transparent)]
     Output(#[from] io::Error),
 }
 
-/// A lack of temporary space is not the fault of the path.
+/// Converts an error in reading `path`. A lack of temporary space is reported without blaming that path.
 fn failure(
     error: OpenError,
     path: &Path,
@@ -75,10 +76,12 @@ fn listed(ranges: &[(u64, u64)]) -> String {
         .unwrap_or("no replica of it".into())
 }
 
-/// The shard, log index and state of a replica that was [set aside](wal::SET_ASIDE); `None` if the path is no such file.
+/// Reads a snapshot that a *forked* replica has [saved for the operator](wal::SET_ASIDE). Such a replica stopped following because its
+/// leader lost committed entries, which the snapshot preserves. Returns the shard, log index and state, or `None` if the path does not name
+/// such a file.
 ///
 /// # Errors
-/// [`StoppedError::SetAside`].
+/// [`StoppedError::SetAside`] if the file cannot be read.
 pub fn read_set_aside(path: &Path) -> Result<Option<(ShardId, u64, ShardState)>, StoppedError> {
     let name = path.file_name().and_then(|it| it.to_str());
     let Some(id) = name.and_then(SnapshotId::parse_file_name) else {
@@ -91,26 +94,26 @@ pub fn read_set_aside(path: &Path) -> Result<Option<(ShardId, u64, ShardState)>,
     Ok(Some((id.shard, id.index, state)))
 }
 
-/// Where a shard's state comes from.
+/// The replica from which a shard's state is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Choice {
-    /// The position of the directory.
+    /// The index of the replica's directory in the list of paths.
     pub directory: usize,
-    /// The log index of the oldest state that it has.
+    /// The log index of the oldest state that the replica can supply.
     pub first: u64,
-    /// That of the state which is read.
+    /// The log index of the state that is read.
     pub index: u64,
-    /// Whether the directories have a majority of the shard's voters, and so each write that it has acknowledged.
+    /// Whether the directories have a majority of the shard's voters, and therefore every write that the shard has acknowledged.
     pub has_majority: bool,
 }
 
-/// See the module.
+/// The data directories of a stopped cluster, with the replica that was chosen for each shard.
 pub struct StoppedCluster {
     nodes: Vec<(PathBuf, StoppedNode<ReadOnlyDisk>)>,
     map: ClusterMap,
     /// The shards that are read only up to an index.
     rewound: BTreeSet<ShardId>,
-    /// `None` for a shard of which no directory has a replica.
+    /// The chosen replica of each shard; `None` if no directory has one.
     pub shards: BTreeMap<ShardId, Option<Choice>>,
 }
 
@@ -118,7 +121,7 @@ impl StoppedCluster {
     /// Chooses the replicas. A shard in `indexes` is read only up to that entry. Nothing is written to the directories.
     ///
     /// # Errors
-    /// [`StoppedError`].
+    /// [`StoppedError`] if a directory is in use or unreadable, the directories do not form one cluster, or a requested index is missing.
     pub fn open(
         paths: &[PathBuf],
         indexes: &BTreeMap<ShardId, u64>,
@@ -205,8 +208,9 @@ impl StoppedCluster {
         }))
     }
 
-    /// Passes on the state of each shard, with its log index. Only the shards of one directory, and those with open transactions,
-    /// are in memory at once. Returns a description of each set of keys whose newest owner was not read.
+    /// Calls `visit` with the log index and state of each shard. Only the shards of one directory, and those with open transactions, are in
+    /// memory at once. Returns a description of each set of keys that is missing: the shard that owned them last has no replica in the
+    /// directories, or its state is from before it received them.
     ///
     /// # Errors
     /// [`StoppedError::Unreadable`], and those of `visit`.
@@ -216,7 +220,7 @@ impl StoppedCluster {
     ) -> Result<Vec<String>, StoppedError> {
         let mut owners = Owners::default();
         owners.rewound.extend(&self.rewound);
-        // Only a replay shows what a shard owns, and the states may not fit into memory together.
+        // A first pass finds the owners: only a replay shows which slots a shard owns, and the states may not fit into memory together.
         if self.shards.len() > 1 {
             self.replay(&mut |shard, _, state| {
                 owners.add(shard, &state);

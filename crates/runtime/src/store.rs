@@ -1,17 +1,21 @@
-//! What all threads of a node share: its shards, once it has some, and the way to them.
+//! The state that all threads of a node share: its shards, once it has some, and the queues that lead to them.
+//!
+//! A *core* is a thread that serves clients and runs turns. A *turn* is one batch of a shard's work: step Raft, propose, apply, reply. A
+//! *job* is a slow read or write, which runs on the shard's worker thread. A job that applies a log entry is a *long apply*, during which
+//! the keyspace cannot be read.
 
 pub(crate) mod cells;
 pub(crate) mod directory;
 pub(crate) mod settings;
 
-use std::sync::atomic::{AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use base::{Clock, NodeId, ShardId};
+use cluster_map::{ReplicaStatus, SHARDS_MAX};
 use coordinator::calls::Endpoint;
 use coordinator::key_counts::{KeyCount, KeyCounts};
-use meta::{ReplicaStatus, SHARDS_MAX};
 use node::transfer::Settings;
 use node::{Order, Outputs, ReadView, TurnConfig};
 
@@ -32,7 +36,7 @@ use crate::startup::crashes::Crashes;
 use crate::store::cells::Cells;
 use crate::traffic::Traffic;
 
-/// What a store is told when it is made.
+/// The configuration of a [`Store`].
 #[derive(Clone, Debug)]
 pub struct Config {
     /// The threads that serve clients, each with a [`Core`](crate::Core); at least 1.
@@ -41,29 +45,29 @@ pub struct Config {
     pub fsync: Fsync,
     /// The size of a log segment.
     pub segment_size_bytes: u64,
-    /// A snapshot is made when the log has grown by so much; `None` lets the size of the data decide.
+    /// A snapshot is taken when the log has grown by this much. With `None`, the threshold depends on the size of the data.
     pub snapshot_every_bytes: Option<u64>,
-    /// The node that this is.
+    /// The id of this node.
     pub node: NodeId,
-    /// How often a leader is heard from. [`Store::tick`] is called twice as often.
+    /// The interval between a leader's heartbeats. [`Store::tick`] is called twice as often.
     pub heartbeat: Duration,
-    /// The least time without a leader after which another is elected.
+    /// The election timeout: the minimum time without a leader before an election.
     pub election: Duration,
-    /// So long a request waits for a leader, as long as it is certain that it was not taken.
+    /// How long a request waits for a leader, while it is certain that no leader has accepted it.
     pub patience: Duration,
     /// Whether leaders may read under a lease; otherwise a majority confirms each read.
     pub lease: bool,
-    /// Requests that wait for a leader on another node, or for its answer, may take so many bytes, all shards together,
-    /// and those that other nodes have here as many again.
+    /// The limit on the size of the requests that wait for a leader on another node or for its response, over all shards. The same limit
+    /// applies separately to the requests that other nodes have forwarded here.
     pub forward_limit_bytes: usize,
-    /// What leaders may keep of their logs in memory for replicas that are being filled by snapshots, all shards
-    /// together; at least 1 MiB for each.
+    /// How much of their logs the leaders may keep for replicas that catch up by snapshot, over all shards. Each shard gets at least 1
+    /// MiB.
     pub catch_up_bytes: usize,
-    /// How snapshots travel.
+    /// The settings for sending and receiving snapshots.
     pub transfer: Settings,
     /// Whether and how values go to disk. The store sets the seed and the memory limit itself.
     pub tiering: node::tiering::Settings,
-    /// Drawn at random; all chance on this node comes from it.
+    /// The seed of all RNGs on this node. The caller draws it at random.
     pub random_seed: u64,
 }
 
@@ -73,19 +77,20 @@ pub struct Store {
     clock: SystemClock,
     mailboxes: Vec<Mailbox>,
     readers: Arc<Readers>,
-    /// The first so many cores are awake anyway and take the turns.
+    /// The number of cores, counted from the first, that serve clients. They are awake anyway, so they also run the turns.
     active_cores: AtomicUsize,
+    is_stopping: AtomicBool,
     running: OnceLock<Arc<Running>>,
     pub(crate) traffic: Traffic,
     /// The calls to and from other nodes.
     pub calls: Arc<Endpoint>,
-    /// The memory that the process has left.
+    /// The memory that the process has left below its limit.
     pub spare: base::spare::Spare,
     /// Background defragmentation.
     pub defrag: crate::Defragmenter,
     pub(crate) purged_threads:
         std::sync::Mutex<Vec<std::sync::mpsc::Sender<crate::memory::purge::Purge>>>,
-    /// Counts the keys that reads have found on the threads of their connections. The front end sets it.
+    /// Returns the number of keyspace hits of reads that ran on their connection's own thread. The server's front end sets it.
     pub local_hits: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     pub(crate) answerer: OnceLock<Answerer>,
     pub(crate) files: OpenFiles,
@@ -95,11 +100,11 @@ pub struct Store {
     pub(crate) notices: Notices,
     pub(crate) contenders: coordinator::Contenders,
     pub(crate) known: Arc<node::KnownSettings>,
-    /// Why there are no shards yet, for clients.
+    /// The reason why there are no shards yet, for error replies.
     forming: RwLock<String>,
 }
 
-/// What exists from the moment on that the node holds data.
+/// The parts of a store that exist once the node holds data.
 pub(crate) struct Running {
     /// One for each shard of the cluster, whether there is a replica of it here or not.
     pub(crate) cells: Cells,
@@ -109,12 +114,11 @@ pub(crate) struct Running {
     pub(crate) memory: Arc<node::NodeMemory>,
     pub(crate) tiering: Arc<node::tiering::Tiering<wal::RealDisk>>,
     pub(crate) saves: Saves,
-    pub(crate) monitor: crate::memory::Monitor,
-    pub(crate) jobs: crate::memory::job_gate::JobGate,
+    pub(crate) monitor: node::ProcessMonitor,
+    pub(crate) jobs: crate::memory::job_gate::SharedJobGate,
 }
 
-/// A shard's keyspace as it is right now, for reads. Writes wait while it is held, so it must be
-/// short and never across an `.await`.
+/// A read lock on a shard's keyspace. Writes wait while it is held, so hold it only briefly, and never across an `.await`.
 pub type ReadGuard<'s> = ReadView<'s, KeyspaceGuard<'s>, SystemClock>;
 
 impl std::fmt::Debug for Store {
@@ -126,7 +130,7 @@ impl std::fmt::Debug for Store {
 }
 
 impl Store {
-    /// A store without shards: the node has not joined a cluster.
+    /// Creates a store without shards, for a node that has not joined a cluster yet.
     ///
     /// # Panics
     /// If `config.cores` is 0.
@@ -136,6 +140,7 @@ impl Store {
             calls: Endpoint::new(config.node, SystemClock.now(), StoreLink(store.clone())),
             readers: Store::readers(store.clone()),
             active_cores: AtomicUsize::new(1),
+            is_stopping: AtomicBool::new(false),
             mailboxes: (0..config.cores).map(|_| Mailbox::default()).collect(),
             config,
             clock: SystemClock,
@@ -170,10 +175,10 @@ impl Store {
         self.mailboxes.len()
     }
 
-    /// The first so many cores serve clients now, and look after the shards.
+    /// Sets the number of cores, counted from the first, that serve clients and run turns.
     ///
     /// # Panics
-    /// If there are not so many, or if it is 0.
+    /// If `active` is 0 or exceeds the number of cores.
     pub fn set_active_cores(&self, active: usize) {
         assert!(
             (1..=self.cores()).contains(&active),
@@ -188,68 +193,80 @@ impl Store {
         self.config.fsync
     }
 
-    /// The settings.
+    /// The configuration that the store was created with.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The number of shards of the cluster; 0 until the node holds data.
+    /// The number of shards that requests can go to. It is 0 until the node holds data and the cluster has a
+    /// [format that this version serves](base::Format::OLDEST_SERVED). Front ends refuse their clients meanwhile, with [`Store::why_not`].
     #[inline]
     pub fn shards(&self) -> usize {
+        match self.known.is_format_served() {
+            true => self.running_shards(),
+            false => 0,
+        }
+    }
+
+    /// The number of shards of the cluster, in any format; 0 until the node holds data.
+    #[inline]
+    pub(crate) fn running_shards(&self) -> usize {
         self.running().map_or(0, |_| self.known.shards() as usize)
     }
 
-    /// How each shard stands.
+    /// The status of each shard.
     pub fn statuses(&self) -> Vec<ShardStatus> {
         self.cells().map(Cell::status).collect()
     }
 
-    /// Whether writes are refused because the log has no room.
+    /// Whether writes are refused because the disk has no space for the log.
     pub fn is_disk_full(&self) -> bool {
         self.running().is_some_and(|running| running.log.is_full())
     }
 
-    /// Says why there are no shards yet, for clients to read.
+    /// Sets the reason why there are no shards yet, for error replies.
     pub fn set_forming(&self, reason: String) {
         *self.forming.write().unwrap_or_else(PoisonError::into_inner) = reason;
     }
 
-    /// Why commands on data cannot be served.
+    /// The reason why data commands cannot be served, for an error reply.
     pub fn why_not(&self) -> String {
-        match self.running() {
-            None => self
+        match self.shards() {
+            0 => self
                 .forming
                 .read()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone(),
-            Some(_) => "the shard has no reachable leader; try again".into(),
+            _ => "the shard has no reachable leader; try again".into(),
         }
     }
 
-    /// Waits until every shard has a leader that serves, here or elsewhere. Returns at once while there
-    /// are no shards.
+    /// Waits until every shard has a leader that serves requests, on any node. Returns at once while there are no shards.
     pub async fn serving(&self) {
         for cell in self.cells() {
             cell.serving().await;
         }
     }
 
-    /// The keyspace of a shard for reading, if its reads are linearizable now. What they give may be shown
-    /// if [`ReadView::still_valid`] says so after them. `None` where this node does not lead the shard
-    /// or may not read without asking, and during a long apply: [`Core::submit`](crate::Core::submit) takes reads too.
+    /// Locks a shard's keyspace for reading, if reads of it are linearizable now. Their results may be used only if
+    /// [`ReadView::still_valid`] is true afterwards.
+    ///
+    /// Returns `None` if this node does not lead the shard or holds no lease, and during a long apply. The read must then go through
+    /// [`Core::submit`](crate::Core::submit).
     pub fn read(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
         cell.lease.read(cell.keyspace.read()?, self.clock)
     }
 
-    /// Whether this node leads the shard. A majority must have answered it recently, so that a pause of the process cannot mislead it.
+    /// Whether this node leads the shard. A majority must have responded recently, so that the answer is correct even after a pause of
+    /// the process.
     pub fn leads(&self, shard: usize) -> bool {
         let cell = self.running().and_then(|running| running.cells.get(shard));
         cell.is_some_and(|cell| cell.promise.holds(&self.clock))
     }
 
-    /// The keyspace of a shard as the replica here has it, for clients that take what may be old. `None`
-    /// without a replica that has something, and during a long apply.
+    /// Locks the keyspace of this node's replica, for clients that accept stale data. Returns `None` without a usable replica, and during
+    /// a long apply.
     pub fn read_stale(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
         let status = cell.status();
@@ -257,7 +274,7 @@ impl Store {
         self.read_for_status(shard).filter(|_| has_data)
     }
 
-    /// The keyspace of a shard, whether it is up to date or not: for estimates, not for clients' reads. `None` during a
+    /// Locks a shard's keyspace, whether or not it is current. This is for estimates, not for clients' reads. Returns `None` during a
     /// long apply, and while a received snapshot loads.
     pub fn read_for_status(&self, shard: usize) -> Option<ReadGuard<'_>> {
         let cell = self.running()?.cells.get(shard)?;
@@ -265,12 +282,12 @@ impl Store {
         Some(cell.lease.read_stale(keyspace, self.clock))
     }
 
-    /// Whether the leaders of all shards answer requests with `BUSY`, as far as this node knows.
+    /// Whether the leaders of all shards answer requests with `BUSY` because a job has run too long, as far as this node knows.
     pub fn is_busy(&self) -> bool {
         self.shards() > 0 && self.cells().all(Cell::refuses_as_busy)
     }
 
-    /// Whether a shard that is led here does.
+    /// Whether some shard that this node leads answers requests with `BUSY`.
     pub fn leads_busy_shard(&self) -> bool {
         self.cells()
             .any(|cell| cell.refuses_as_busy() && cell.status().led)
@@ -281,7 +298,7 @@ impl Store {
         self.cells().map(|cell| cell.keyspace.metrics())
     }
 
-    /// The keys in this node's replicas of the wanted shards.
+    /// The key counts of this node's replicas of the wanted shards.
     pub fn key_counts(&self, is_wanted: impl Fn(ShardId) -> bool) -> KeyCounts {
         let mut counts = KeyCounts::new();
         for (shard, cell) in (0..).map(ShardId).zip(self.cells()) {
@@ -307,13 +324,13 @@ impl Store {
         counts
     }
 
-    /// Half a heartbeat has passed. Called by a timer.
+    /// Advances the timers of all shards. A timer calls this twice per heartbeat interval.
     pub fn tick(&self) {
         self.mailbox(0).probe.answer();
         self.for_each_cell(Cell::tick);
     }
 
-    /// Something is wanted of a shard. It is lost on a node that has no shards yet.
+    /// Queues an [`Order`] for a shard. It is dropped if the node has no shards yet.
     pub fn order(&self, shard: ShardId, order: Order) {
         if let Some(cell) = self.cell_of(shard) {
             if let Order::Shards(shards) = order {
@@ -324,25 +341,26 @@ impl Store {
         }
     }
 
-    /// How the replicas here stood at the last tick.
+    /// The status of this node's replicas at the last tick.
     pub fn replica_statuses(&self) -> Vec<ReplicaStatus> {
         self.all_cells().filter_map(Cell::replica_status).collect()
     }
 
-    /// Has others take over what this node leads, and waits until they have. Where nobody can, that is for
-    /// ever.
+    /// Begins a shutdown: ends long scripts, transfers all of this node's leaderships, and waits for the transfers. It waits forever if a
+    /// shard has other voters and none can take over.
     pub async fn hand_over(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.for_each_cell(|cell| cell.order(Order::HandOver));
         for cell in self.all_cells() {
             cell.handed_over().await;
         }
     }
 
-    /// Ends the log's threads, after all that was acknowledged, and what is pending, is synced.
+    /// Syncs all acknowledged and pending records, and ends the threads of the log and of snapshots.
     pub fn stop(&self) {
         if self.all_cells().any(|cell| cell.keyspace.is_lent()) {
-            // No turn will end that job, so the snapshot thread may wait for ever and cannot be joined. Without
-            // keyspaces it appends nothing more to the log.
+            // A job holds a keyspace, and no turn will run to take it back. The snapshot thread may wait for that keyspace forever, so it
+            // cannot be joined. Close the keyspaces instead, which keeps that thread from appending to the log.
             self.all_cells().for_each(|cell| cell.keyspace.close());
         } else if let Some(threads) = self.traffic.snapshots() {
             threads.stop();
@@ -351,6 +369,10 @@ impl Store {
             running.log.stop();
             running.crashes.clear();
         }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 
     pub(crate) fn active_cores(&self) -> usize {
@@ -369,10 +391,10 @@ impl Store {
 
     /// The shards of the cluster.
     pub(crate) fn cells(&self) -> impl Iterator<Item = &Cell> {
-        (0..self.shards()).map(|shard| self.cell(shard))
+        (0..self.running_shards()).map(|shard| self.cell(shard))
     }
 
-    /// The same, with those that a resize has removed or is about to add.
+    /// The shards of the cluster, plus those that a resize has removed or is about to add.
     pub(crate) fn all_cells(&self) -> impl Iterator<Item = &Cell> {
         self.running().into_iter().flat_map(|it| it.cells.iter())
     }
@@ -396,12 +418,13 @@ impl Store {
         self.known.order_shards(&mut self.driver());
     }
 
-    /// Has shards take a turn. Each core is woken once, when all that it is to do is there.
+    /// Schedules turns of the shards that `woken` selects. Each core is woken once, after all its messages are queued.
     pub(crate) fn wake(&self, woken: Woken) {
         let Some(running) = self.running() else {
             return;
         };
-        // See `Cell::awaits_log`.
+        // Pairs with the fence of a thread that has just run a turn. Either this thread sees which sync the shard awaits, or that thread
+        // sees the new `durable`, so no wake-up is lost.
         fence(Ordering::SeqCst);
         let durable = running.log.durable();
         let active = self.active_cores();
@@ -415,14 +438,14 @@ impl Store {
         }
     }
 
-    /// What turns have handed to the log is made durable.
+    /// Wakes the log's threads to persist the records that turns have appended.
     pub(crate) fn flush_log(&self) {
         if let Some(running) = self.running() {
             running.log.flush();
         }
     }
 
-    /// Does something to each shard, and has it take a turn.
+    /// Calls `work` on each shard, and schedules a turn of it.
     pub(crate) fn for_each_cell(&self, work: impl Fn(&Cell)) {
         for (index, cell) in self.all_cells().enumerate() {
             work(cell);
@@ -430,17 +453,18 @@ impl Store {
         }
     }
 
-    /// The core that looks after the shard takes a turn of it.
+    /// Schedules a turn of the shard on its assigned core.
     pub(crate) fn post_turn(&self, shard: usize) {
         self.mailbox_of(shard).post(Message::Turn(shard));
     }
 
-    /// That of the core that looks after a shard.
+    /// The mailbox of the core that is assigned to a shard.
     pub(crate) fn mailbox_of(&self, shard: usize) -> &Mailbox {
         &self.mailboxes[shard % self.active_cores()]
     }
 
-    /// The shard, once this node has its shards. The cluster may lack it, or this node the map that adds it.
+    /// The *cell* of a shard, which holds its queues and its state on this node. It is created on demand; `None` until this node has
+    /// shards. The shard need not exist in the cluster, or in this node's map yet.
     #[inline]
     pub(crate) fn cell_of(&self, shard: ShardId) -> Option<&Cell> {
         let running = self.running()?;
@@ -461,7 +485,7 @@ impl Store {
         running.cells.get(shard.0 as usize)
     }
 
-    /// Takes a turn of the shard and does what it wants done, but for the responses.
+    /// Runs a turn of the shard, and carries out its outputs, except for the responses.
     pub(crate) fn turn(&self, shard: usize, out: &mut Outputs) -> Taken {
         let running = self
             .running
@@ -473,45 +497,50 @@ impl Store {
             &running.log,
             &self.notices,
             out,
-            |out, told| {
+            |out, dispatched| {
                 if let Some(job) = out.job.take() {
                     worker::start(running, shard, job);
+                }
+                if let Some(task) = out.link_task.take() {
+                    worker::link(running, shard, task);
                 }
                 if !out.fetches.is_empty() || !out.read_fetches.is_empty() {
                     self.readers.submit(shard, out);
                 }
                 running.tiering.note_memory(running.memory.used_bytes());
                 self.hand_out_notices(cell.shard(), out);
-                // Before the responses: a client that has flushed waits for this.
+                // Queue the deleted data for freeing before the responses are sent: after its response, a `FLUSHALL SYNC` waits for
+                // everything that is queued by then.
                 running.log.drop_elsewhere(&mut out.discarded);
-                // The load of a snapshot waits for this.
+                // Free the replicas' old states. If one was dropped to make space for a received snapshot, loading that snapshot waits for
+                // this.
                 running.log.drop_states_elsewhere(&mut out.replaced);
-                node::dispatch::outputs(&mut self.driver(), cell.shard(), out, told);
+                node::dispatch::outputs(&mut self.driver(), cell.shard(), out, dispatched);
             },
         )
     }
 
-    /// What the turn of a shard of this node is told.
+    /// The configuration for the turns of one shard on this node.
     pub(crate) fn turn_config(&self, shard: ShardId, hash_seed: u64, shards: u32) -> TurnConfig {
         let config = &self.config;
         TurnConfig {
             shard,
             node: config.node,
-            patience: config.patience,
+            request_timeout: config.patience,
             heartbeat: config.heartbeat,
             election: config.election,
             lease: config.lease,
             hash_seed,
             format: self.format(),
-            short_read_bytes: commands::SHORT_BYTES,
-            apply_allowance: commands::SHORT_BYTES,
-            slice_steps: commands::watch::SLICE_STEPS,
+            short_read_bytes: engine::SHORT_BYTES,
+            apply_allowance: engine::SHORT_BYTES,
+            slice_steps: engine::watch::SLICE_STEPS,
             forward_limit_bytes: config.forward_limit_bytes,
             catch_up_bytes: self.catch_up_bytes(shards),
         }
     }
 
-    /// The share of one of so many shards.
+    /// One shard's part of [`Config::catch_up_bytes`].
     fn catch_up_bytes(&self, shards: u32) -> usize {
         (self.config.catch_up_bytes / shards as usize).max(1 << 20)
     }

@@ -1,7 +1,7 @@
 //! The checks of the fuzz target `peer_messages`.
 
 use base::NodeId;
-use coordinator::message::{Capture, Message, decode_events, decode_positions, decode_saved};
+use coordinator::message::{Capture, Message, decode_positions, decode_saved};
 use node::transfer::{Chunk, Fetch};
 use node::wire;
 
@@ -12,7 +12,7 @@ use node::wire;
 pub fn check_peer_message(bytes: &[u8]) {
     let from = NodeId(1);
     let pieces = bytes.chunks(64).map(<[u8]>::to_vec);
-    drop(commands::wire::decode_pieces(pieces.collect()));
+    drop(engine::wire::decode_pieces(pieces.collect()));
     for item in wire::items(bytes).into_iter().flatten().flatten() {
         drop(item.for_shard(from));
     }
@@ -36,11 +36,11 @@ pub fn check_peer_message(bytes: &[u8]) {
         Some(Message::Save(targets)) => targets.len(),
         _ => 0,
     };
+    assert!(wire::EventRef::decode_all(bytes).len() <= bytes.len());
     let counts = [
         (0..=u8::MAX).map(listed).max().unwrap_or(0),
         decode_saved(bytes).map_or(0, |saved| saved.len()),
         decode_positions(bytes).map_or(0, |positions| positions.len()),
-        decode_events(bytes).map_or(0, |(_, _, events)| events.len()),
     ];
     assert!(counts.iter().all(|count| count * 8 <= bytes.len()));
 }

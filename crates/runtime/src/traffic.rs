@@ -1,12 +1,11 @@
-//! What goes between the shards of this node and everything around them: other nodes, and those who look
-//! after the node as a whole.
+//! Connects the shards of this node to other nodes, to the control task, and to the snapshot threads.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base::NodeId;
 use node::dispatch::{self, Driver};
-use node::wire::{self, Item, Outbox, Parcel};
+use node::wire::{self, Envelope, Item, Outbox};
 use node::{ControlInput, PeerInfo};
 use peer::Peers;
 use tracing::{debug, warn};
@@ -15,28 +14,28 @@ use crate::snapshots::SnapshotThreads;
 use crate::steering::Helm;
 use crate::store::Store;
 
-/// The ways out.
+/// The destinations of the shards' outputs. Each is set once, during startup.
 #[derive(Default)]
 pub(crate) struct Traffic {
     pub(crate) peers: OnceLock<Peers>,
-    /// Set before there are peers or shards.
+    /// The handle to the control task. It is set before there are peers or shards.
     pub(crate) helm: OnceLock<Helm>,
     snapshots: OnceLock<SnapshotThreads>,
-    /// See [`node::Vitals::peer_bytes`].
+    /// The bytes sent to peers and received from them since the control task's last tick.
     pub(crate) bytes: AtomicU64,
-    /// A node needs one from its first peer on.
+    /// Set once the watchdog thread has started, which happens when the first peer connects.
     watchdog: OnceLock<()>,
 }
 
 impl Store {
-    /// The connections to other nodes, once there are some. Until then nothing reaches them.
+    /// Sets the connections to other nodes. Until then, no message can be sent to them.
     pub fn set_peers(&self, peers: Peers) {
         if self.traffic.peers.set(peers).is_err() {
             debug!("the peers are known already");
         }
     }
 
-    /// Something happened to a peer: for [`peer::start`].
+    /// Handles an event of a peer connection. This is the callback for [`peer::start`].
     pub fn on_peer_event(self: &Arc<Self>, event: peer::Event) {
         match event {
             peer::Event::Greeted(peer) => {
@@ -81,9 +80,8 @@ impl Store {
                 Ok(item @ (Item::Question(_) | Item::Answer(_) | Item::Capture(_))) => {
                     self.receive_call(from, item);
                 }
-                Ok(Item::Notices(bytes)) => self.told(bytes),
                 Ok(item) => outcome = dispatch::item(&mut driver, from, item).and(outcome),
-                // What follows may be whole.
+                // The later items of the payload may still be intact.
                 Err(error) => outcome = Err(error),
             }
         }
@@ -96,7 +94,7 @@ impl Traffic {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    /// Who makes, sends and receives snapshots.
+    /// Sets the threads that take, send and receive snapshots.
     pub(crate) fn set_snapshots(&self, threads: SnapshotThreads) {
         assert!(
             self.snapshots.set(threads).is_ok(),
@@ -108,10 +106,10 @@ impl Traffic {
         self.snapshots.get()
     }
 
-    /// Sends what nobody waits for, or who waits will notice; whether it was all taken.
+    /// Sends messages whose loss is harmless, or is noticed by a timeout. Returns whether the connections have accepted all of them.
     pub(crate) fn send_all(&self, outbox: &mut Outbox) -> bool {
         let mut taken = true;
-        for Parcel { to, payload, .. } in outbox.drain() {
+        for Envelope { to, payload, .. } in outbox.drain() {
             self.count(payload.len());
             let outcome = self.peers.get().map(|peers| peers.send(to, payload));
             if let Some(Err(error)) = outcome {

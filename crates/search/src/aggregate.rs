@@ -18,7 +18,7 @@ use base::layout::List;
 
 use self::arguments::Arguments;
 pub use self::pipeline::Pipeline;
-use self::plan::Plan;
+use self::plan::{Plan, Source};
 use crate::content::{Fields, Projection};
 use crate::index::Order;
 use crate::query::Query;
@@ -75,11 +75,12 @@ impl Aggregation {
         default_dialect: u8,
     ) -> Result<Aggregation, Error> {
         let arguments = Arguments::parse(args, default_dialect)?;
-        let query = arguments.options.parse(arguments.query, schema)?;
+        let mut query = arguments.options.parse(arguments.query, schema)?;
         let (with_scores, cursor) = (arguments.with_scores, arguments.cursor);
         arguments.options.normalizes(!with_scores)?;
         let timeout_ms = arguments.options.timeout_ms;
         let (plan, projection) = Plan::new(arguments, schema, &query)?;
+        query.yields_terms = plan.reads_terms();
         Ok(Aggregation {
             query,
             projection,
@@ -103,6 +104,15 @@ impl Aggregation {
     /// [`Pipeline::set_matches`].
     pub fn hits_wanted(&self) -> usize {
         (self.plan.leading_limit()).map_or(usize::MAX, |(_, limit)| limit.end)
+    }
+
+    /// Whether it needs only the keys and the named fields of its hits, in the order of the keys. They may then come as
+    /// [rows](Pipeline::push_row).
+    pub fn takes_rows(&self) -> bool {
+        self.order() == Order::Any
+            && self.query.knn.is_none()
+            && !self.projection.has_all
+            && (self.plan.sources.iter()).all(|(_, source)| matches!(source, Source::Key))
     }
 
     /// A run whose rows may take that much memory.

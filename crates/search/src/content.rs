@@ -11,7 +11,7 @@ use json::{Kind, View};
 use self::highlight::Marker;
 use crate::query::Query;
 use crate::schema::{FieldId, FieldKind, Identifier, KeyType, Schema};
-use crate::source::{self, Source};
+use crate::source::{self, KEY, Source};
 use crate::{Error, Value, Work};
 
 /// The most names in `RETURN` or `LOAD`.
@@ -34,9 +34,9 @@ pub struct Projection {
     pub named: Vec<(Vec<u8>, Vec<u8>)>,
     /// From dialect 3 on, a JSON value is an array of all matches.
     pub has_all_matches: bool,
-    /// For aggregations: the value of a `NUMERIC` attribute is a number, and not its text.
+    /// For aggregations: the value of a `NUMERIC` attribute is a number, and not only its text.
     pub has_numbers: bool,
-    /// The index has all that is wanted, as the sort keys of these fields, one for each of `named`. See [`Index::sort_keys`](crate::index::Index::sort_keys).
+    /// The index has all that is wanted, as the sort keys of these fields, one for each of `named`. See [`Index::visit_hits`](crate::index::Index::visit_hits).
     pub sortable: Option<Vec<FieldId>>,
     /// `HIGHLIGHT`.
     pub highlight: Option<Highlight>,
@@ -79,7 +79,8 @@ pub struct Loader<'l> {
 /// One of [`Projection::named`].
 struct Column<'l> {
     name: &'l [u8],
-    identifier: Identifier,
+    /// `None` for the key.
+    identifier: Option<Identifier>,
     is_numeric: bool,
 }
 
@@ -130,17 +131,35 @@ impl Budget<'_> {
         }
     }
 
-    fn array(&mut self, elements: &[View<'_>]) -> Result<Value, Error> {
+    /// The JSON text of an array of these, with their strings marked.
+    fn array(&mut self, elements: &[View<'_>], mark: Option<Mark<'_>>) -> Result<Vec<u8>, Error> {
         self.copy(elements.iter().map(|it| it.size().text_bytes + 1).sum())?;
         let mut text = vec![b'['];
         for (at, element) in elements.iter().enumerate() {
             text.extend((at > 0).then_some(b','));
-            text.extend_from_slice(element.to_text().as_bytes());
+            match (mark, element.kind()) {
+                (Some(mark), Kind::String) => {
+                    let marked = mark(
+                        element.string().unwrap_or_default().into_owned().into(),
+                        self,
+                    )?;
+                    let marked = String::from_utf8_lossy(&marked);
+                    text.extend(["\"", &json::escape(&marked), "\""].concat().bytes());
+                }
+                (Some(_), Kind::Array) => {
+                    let inner = Vec::from_iter(element.children().map(|it| it.value));
+                    text.extend(self.array(&inner, mark)?);
+                }
+                _ => text.extend_from_slice(element.to_text().as_bytes()),
+            }
         }
         text.push(b']');
-        Ok(Value::Text(text))
+        Ok(text)
     }
 }
+
+/// Highlights or summarizes a text of one field.
+type Mark<'m> = &'m dyn Fn(Vec<u8>, &mut Budget<'_>) -> Result<Vec<u8>, Error>;
 
 impl<'l> Loader<'l> {
     /// The query has the words to highlight.
@@ -158,12 +177,20 @@ impl<'l> Loader<'l> {
             )));
         }
         let (mut columns, mut taken) = (Vec::new(), BTreeSet::new());
-        for (wanted, name) in &projection.named {
+        let marker = Marker::new(projection, schema, query)?;
+        // The text of a whole JSON document has no marks, so its marked fields stand beside it.
+        let beside = (schema.fields.iter())
+            .filter(|_| projection.has_all && schema.key_type == KeyType::Json)
+            .filter(|field| (marker.as_ref()).is_some_and(|it| it.marks(&field.identifier.text)))
+            .map(|field| (&field.name, &field.name));
+        let named = projection.named.iter().map(|(wanted, name)| (wanted, name));
+        for (wanted, name) in named.chain(beside) {
             let attribute = schema.field(wanted).map(|it| it.1);
             let identifier = match attribute {
-                Some(field) => field.identifier.clone(),
+                Some(field) => Some(field.identifier.clone()),
+                None if wanted == KEY => None,
                 None if schema.key_type == KeyType::Json && !wanted.starts_with(b"$") => continue,
-                None => Identifier::parse(wanted, schema.key_type)?,
+                None => Some(Identifier::parse(wanted, schema.key_type)?),
             };
             if taken.insert(name.as_slice()) {
                 let is_numeric = attribute.is_some_and(|it| it.kind == FieldKind::Numeric);
@@ -185,7 +212,7 @@ impl<'l> Loader<'l> {
             schema,
             columns,
             taken,
-            marker: Marker::new(projection, schema, query)?,
+            marker,
         })
     }
 
@@ -193,7 +220,7 @@ impl<'l> Loader<'l> {
     ///
     /// # Errors
     /// [`Error::OutOfWork`], or they exceed [`LOADED_BYTES_MAX`] or a limit of paths.
-    pub fn load(&self, source: Source<'_>, work: &mut Work) -> Result<Fields, Error> {
+    pub fn load(&self, key: &[u8], source: Source<'_>, work: &mut Work) -> Result<Fields, Error> {
         let bytes = LOADED_BYTES_MAX;
         let budget = &mut Budget { work, bytes };
         let mut language = Value::Null;
@@ -201,23 +228,29 @@ impl<'l> Loader<'l> {
             language = budget.first(identifier, source)?.unwrap_or_default();
         }
         let language = source::language(self.schema, &language);
-        let mark = |identifier: &[u8], value, budget: &mut Budget<'_>| match (&self.marker, value) {
-            (Some(marker), Value::Text(text)) => marker
-                .apply(identifier, text, language, budget)
-                .map(Value::Text),
-            (_, value) => Ok(value),
+        let mark = |identifier: &[u8], text, budget: &mut Budget<'_>| match &self.marker {
+            Some(marker) => marker.apply(identifier, text, language, budget),
+            None => Ok(text),
         };
 
         let mut fields = Vec::with_capacity(self.columns.len());
         for column in &self.columns {
             budget.copy(column.name.len())?;
-            let Some(mut value) = self.value(column, source, budget)? else {
-                continue;
+            let value = match &column.identifier {
+                Some(identifier) => {
+                    let mark: Mark<'_> = &|text, budget| mark(&identifier.text, text, budget);
+                    let is_marked =
+                        (self.marker.as_ref()).is_some_and(|it| it.marks(&identifier.text));
+                    self.value(
+                        (identifier, column.is_numeric),
+                        source,
+                        is_marked.then_some(mark),
+                        budget,
+                    )?
+                }
+                None => Some(budget.copy(key.len()).map(|()| Value::Text(key.to_vec()))?),
             };
-            if source.key_type() == KeyType::Hash || !self.projection.has_all_matches {
-                value = mark(&column.identifier.text, value, budget)?;
-            }
-            fields.push((column.name.to_vec(), value));
+            fields.extend(value.map(|it| (column.name.to_vec(), it)));
         }
         match source {
             _ if !self.projection.has_all => {}
@@ -227,7 +260,7 @@ impl<'l> Loader<'l> {
                     if !self.taken.contains(name) {
                         fields.push((
                             name.to_vec(),
-                            mark(name, Value::Text(text.to_vec()), budget)?,
+                            Value::Text(mark(name, text.to_vec(), budget)?),
                         ));
                     }
                     Ok(())
@@ -242,7 +275,7 @@ impl<'l> Loader<'l> {
             }
             Source::Json(_) if self.taken.contains(&b"$"[..]) => {}
             Source::Json(root) if self.projection.has_all_matches => {
-                fields.push((b"$".to_vec(), budget.array(&[root])?));
+                fields.push((b"$".to_vec(), Value::Text(budget.array(&[root], None)?)));
             }
             Source::Json(root) => {
                 budget.copy(root.size().text_bytes)?;
@@ -257,48 +290,37 @@ impl<'l> Loader<'l> {
 
     fn value(
         &self,
-        column: &Column<'_>,
+        (identifier, is_numeric): (&Identifier, bool),
         source: Source<'_>,
+        mark: Option<Mark<'_>>,
         budget: &mut Budget<'_>,
     ) -> Result<Option<Value>, Error> {
         let has_numbers = self.projection.has_numbers;
-        let is_numeric = column.is_numeric;
-        let (Source::Json(root), Some(path)) = (source, &column.identifier.path) else {
-            return Ok(budget
-                .first(&column.identifier, source)?
-                .map(|it| match it {
-                    value if is_numeric && has_numbers => source::numeric(value),
-                    Value::Text(text) if is_numeric => Value::Text(shortened(text)),
-                    value => value,
-                }));
+        let value = match (source, &identifier.path) {
+            (Source::Json(root), Some(path)) => {
+                let matches = budget.select(path, root)?;
+                let Some(&first) = matches.first() else {
+                    return Ok(None);
+                };
+                let is_one_number =
+                    is_numeric && matches.len() == 1 && first.kind() == Kind::Number;
+                if self.projection.has_all_matches && !(has_numbers && is_one_number) {
+                    return Ok(Some(Value::Text(budget.array(&matches, mark)?)));
+                }
+                budget.copy(first.size().text_bytes)?;
+                match source::value(first) {
+                    value if has_numbers || value.number().is_none() => Some(value),
+                    number => number.to_text().map(|it| Value::Text(it.into())),
+                }
+            }
+            _ if is_numeric && has_numbers => {
+                budget.first(identifier, source)?.map(source::numeric)
+            }
+            _ => budget.first(identifier, source)?,
         };
-        let matches = budget.select(path, root)?;
-        let Some(&first) = matches.first() else {
-            return Ok(None);
-        };
-        let is_one_number = is_numeric && matches.len() == 1 && first.kind() == Kind::Number;
-        if self.projection.has_all_matches && !(has_numbers && is_one_number) {
-            return budget.array(&matches).map(Some);
+        match (value, mark) {
+            (Some(Value::Text(text)), Some(mark)) => Ok(Some(Value::Text(mark(text, budget)?))),
+            (value, _) => Ok(value),
         }
-        budget.copy(first.size().text_bytes)?;
-        Ok(Some(match first.kind() {
-            Kind::Number if !has_numbers => {
-                Value::Text(shortened(first.to_text().into_owned().into()))
-            }
-            Kind::Boolean if !has_numbers => {
-                Value::Text(vec![b'0' + u8::from(first.boolean() == Some(true))])
-            }
-            _ => source::value(first),
-        }))
     }
-}
-
-/// The text of a number as Redis returns it, such as `1` for `1.0`, unless that would lose digits.
-fn shortened(text: Vec<u8>) -> Vec<u8> {
-    // From 2^53 on, different integers are the same float.
-    let number = source::number(&text).filter(|it| it.abs() < (1u64 << 53) as f64);
-    let short = number.and_then(|it| Some(Value::Number(it).to_text()?.into_owned()));
-    short
-        .filter(|it| source::number(it) == number)
-        .unwrap_or(text)
 }

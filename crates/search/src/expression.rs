@@ -28,6 +28,11 @@ pub const TIME_FORMAT_BYTES_MAX: usize = 1024;
 /// The most [`Work`] that one document or row may take, because its caller cannot pause meanwhile.
 pub const ROW_STEPS_MAX: u64 = 4_000_000;
 
+/// The property that `matched_terms` reads. No client can name it.
+pub(crate) const MATCHED_TERMS: &[u8] = b"";
+/// The most terms that it returns.
+pub(crate) const MATCHED_TERMS_MAX: usize = 100;
+
 /// A parsed expression.
 #[derive(Clone, Debug)]
 pub struct Expression {
@@ -68,14 +73,19 @@ impl Expression {
         &self.properties
     }
 
-    /// Whether it is true. `property` takes a position in [`Expression::properties`], and returns null for a missing one.
+    /// Whether it is true as the `FILTER` of an index. There, a condition with a missing operand, or one of the wrong type, is false.
+    /// `property` takes a position in [`Expression::properties`], and returns null for a missing one.
     ///
     /// # Errors
-    /// An operand is missing or has the wrong type, or it takes more than [`ROW_STEPS_MAX`].
+    /// It takes more than [`ROW_STEPS_MAX`].
     pub fn holds<'v>(&self, property: &dyn Fn(usize) -> &'v Value) -> Result<bool, Error> {
-        let present = |at| Some(property(at)).filter(|value| **value != Value::Null);
-        let value = self.evaluate(&present, &mut Work::within(ROW_STEPS_MAX))?;
-        Ok(is_true(&value))
+        let mut evaluation = Evaluation {
+            names: &self.properties,
+            property: &|at| Some(property(at)).filter(|value| **value != Value::Null),
+            is_lenient: true,
+            work: &mut Work::within(ROW_STEPS_MAX),
+        };
+        evaluation.is_true(&self.root)
     }
 
     /// Its value. Only `exists` may read a property that is `None`.
@@ -87,21 +97,26 @@ impl Expression {
         let mut evaluation = Evaluation {
             names: &self.properties,
             property: &|at| property(at),
+            is_lenient: false,
             work,
         };
         evaluation.value(&self.root).map(Cow::into_owned)
     }
 }
 
+type Evaluated<'e> = Result<Cow<'e, Value>, Error>;
+
 struct Evaluation<'e, 'w> {
     names: &'e [Vec<u8>],
     property: &'e dyn Fn(usize) -> Option<&'e Value>,
+    /// See [`Expression::holds`].
+    is_lenient: bool,
     work: &'w mut Work,
 }
 
 impl<'e> Evaluation<'e, '_> {
     /// Also spends the steps for one pass over the value.
-    fn value(&mut self, node: &'e Node) -> Result<Cow<'e, Value>, Error> {
+    fn value(&mut self, node: &'e Node) -> Evaluated<'e> {
         let value = match node {
             Node::Literal(value) => Cow::Borrowed(value),
             Node::Property(at) => Cow::Borrowed((self.property)(*at).ok_or_else(|| {
@@ -112,11 +127,11 @@ impl<'e> Evaluation<'e, '_> {
             })?),
             Node::Not(operand) => Cow::Owned(truth(!self.is_true(operand)?)),
             Node::Chain(first, rest) => {
-                let mut value = self.value(first)?;
+                let mut value = self.value(first);
                 for (operator, operand) in rest {
-                    value = Cow::Owned(self.operate(&value, *operator, operand)?);
+                    value = self.operate(value, *operator, operand).map(Cow::Owned);
                 }
-                value
+                value?
             }
             Node::Call(function, args) => self.call(*function, args)?,
         };
@@ -125,33 +140,41 @@ impl<'e> Evaluation<'e, '_> {
     }
 
     fn is_true(&mut self, node: &'e Node) -> Result<bool, Error> {
-        self.value(node).map(|value| is_true(&value))
+        let value = self.value(node);
+        self.condition(value)
+    }
+
+    fn condition(&self, value: Evaluated<'e>) -> Result<bool, Error> {
+        match value {
+            Err(Error::Invalid(_)) if self.is_lenient => Ok(false),
+            value => Ok(is_true(&*value?)),
+        }
     }
 
     fn operate(
         &mut self,
-        left: &Value,
+        left: Evaluated<'e>,
         operator: Operator,
         right: &'e Node,
     ) -> Result<Value, Error> {
         self.work.spend(1)?;
         Ok(match operator {
-            Operator::Or => truth(is_true(left) || self.is_true(right)?),
-            Operator::And => truth(is_true(left) && self.is_true(right)?),
+            Operator::Or => truth(self.condition(left)? || self.is_true(right)?),
+            Operator::And => truth(self.condition(left)? && self.is_true(right)?),
             Operator::Equality(if_equal) => {
-                let order = order(left, &*self.value(right)?);
+                let order = order(&*left?, &*self.value(right)?);
                 truth(matches!(order, Ok(Some(Ordering::Equal))) == if_equal)
             }
             Operator::Order(accepts) => {
-                truth(order(left, &*self.value(right)?)?.is_some_and(accepts))
+                truth(order(&*left?, &*self.value(right)?)?.is_some_and(accepts))
             }
             Operator::Arithmetic(apply) => {
-                Value::Number(apply(number(left)?, number(&*self.value(right)?)?))
+                Value::Number(apply(number(&*left?)?, number(&*self.value(right)?)?))
             }
         })
     }
 
-    fn call(&mut self, function: Function, args: &'e [Node]) -> Result<Cow<'e, Value>, Error> {
+    fn call(&mut self, function: Function, args: &'e [Node]) -> Evaluated<'e> {
         Ok(Cow::Owned(match (function, args) {
             (Function::Exists, [Node::Property(at)]) => {
                 truth((self.property)(*at).is_some_and(|value| *value != Value::Null))
@@ -177,7 +200,7 @@ impl<'e> Evaluation<'e, '_> {
 pub(crate) fn is_true(value: &Value) -> bool {
     match value {
         Value::Null => false,
-        Value::Number(number) => *number != 0.0,
+        Value::Number(number) | Value::Numeral(number, _) => *number != 0.0,
         Value::Text(text) => !text.is_empty(),
         Value::List(items) => !items.is_empty(),
     }
@@ -198,7 +221,10 @@ fn number(value: &Value) -> Result<f64, Error> {
 fn order(left: &Value, right: &Value) -> Result<Option<Ordering>, Error> {
     Ok(match (left, right) {
         (Value::Null, _) | (_, Value::Null) => Some(right.compare(left)),
-        (Value::Number(_), _) | (_, Value::Number(_)) => number(left)?.partial_cmp(&number(right)?),
+        _ if left.number().or(right.number()).is_some() => {
+            let (one, other) = (number(left)?, number(right)?);
+            (one.partial_cmp(&other)).map(|it| it.then_with(|| left.break_tie(right, one)))
+        }
         _ => Some(left.compare(right)),
     })
 }

@@ -6,16 +6,20 @@
 //! 2. Each shard [searches](Index::search) and returns its [sequence](Index::sequence). The parts are [merged](Selection::merge).
 //! 3. If no shard's part [may differ](Index::may_differ) since then, the result was true at one moment.
 //!
-//! For the last step, documents are immutable, and the latest changes are remembered with the documents that they replaced.
+//! For the last step, the latest changes are remembered with the documents or the numbers that they replaced.
 //! A query is checked against both documents of each change. Postings and statistics have only the live documents, which may have expired.
 
+mod batch;
 mod document;
 mod geo;
 mod layouts;
 mod lexicon;
 mod lifetimes;
 mod nearest;
+mod packed;
 mod plan;
+mod postings;
+mod preload;
 mod proximity;
 mod rank;
 mod run;
@@ -23,6 +27,7 @@ mod scoring;
 mod selecting;
 mod slab;
 mod store;
+mod term_text;
 mod terms;
 #[cfg(test)]
 mod tests;
@@ -31,20 +36,22 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use base::Timestamp;
-pub use vectors::SavedGraph;
 use vectors::Vectors;
+pub use vectors::{LinkTask, SavedGraph};
 
 use self::lexicon::Dictionary;
 use self::lifetimes::Lifetimes;
+pub use self::packed::{Cells, Packed, PackedRow};
 use self::plan::Plan;
 use self::rank::Rank;
-use self::run::Run;
+use self::run::{Past, Run};
 use self::scoring::Basis;
 use self::store::{Change, SEEK_STEPS, Store};
 use crate::content::{Fields, Projection};
 use crate::query::{Query, Scorer};
-use crate::schema::{FieldId, FieldKind, Schema};
-use crate::source::Extracted;
+use crate::schema::{FieldId, Schema};
+use crate::source::{Extracted, Values};
+use crate::value::INTEGERS_MAX;
 use crate::{Error, Value, Work};
 
 /// The most changes that an index remembers for [`Index::may_differ`].
@@ -125,13 +132,41 @@ pub struct Hit {
     /// 0 unless scores are needed.
     pub score: f64,
     /// For each of [`Query::distance_names`].
-    pub distances: Vec<Option<f32>>,
+    pub distances: Vec<Option<f64>>,
     /// For [`Order::Field`].
     pub sort_key: Value,
+    /// What an integer in that field is above the double in `sort_key`. Beyond 25 digits, it may saturate.
+    pub sort_error: i32,
     /// If the query [yields it](Query::yields_payloads). Empty for none.
     pub payload: Vec<u8>,
-    /// The index leaves them empty.
+    /// If the query [yields them](Query::yields_terms): its terms and tags that the document has. As in Redis, `+` marks a stem, and `<` a sound.
+    pub terms: Vec<Vec<u8>>,
+    /// The index leaves them empty, unless they are all [sortable](Projection::sortable).
     pub fields: Fields,
+}
+
+impl Hit {
+    /// One of its distances, given [`Query::double_distances`]. As a radius, its text includes this document.
+    pub fn distance(&self, at: usize, double_distances: &[usize]) -> Option<Value> {
+        let distance = self.distances.get(at).copied()??;
+        Some(match double_distances.contains(&at) {
+            true => Value::exact(distance),
+            false => Value::Number(distance),
+        })
+    }
+
+    /// The value by which it is sorted. A client may page by it, so a number has all its digits.
+    pub fn sorted_by(&self, order: Order, query: &Query) -> Option<Value> {
+        match (order, &self.sort_key) {
+            (Order::Distance(at, _), _) => self.distance(at, &query.double_distances),
+            (_, Value::Number(number)) if (INTEGERS_MAX..1e20).contains(&number.abs()) => {
+                let integer = *number as i128 + i128::from(self.sort_error);
+                Some(Value::numeral(*number, integer.to_string().as_bytes()))
+            }
+            (_, Value::Number(number)) => Some(Value::exact(*number)),
+            (_, other) => Some(other.clone()),
+        }
+    }
 }
 
 /// The matches in one shard, or in all.
@@ -203,6 +238,8 @@ pub type ReadText<'r> = dyn FnMut(&[u8], FieldId, &mut Work) -> Result<Option<Ve
 /// A change that a search may have to be checked against.
 struct Remembered {
     change: Change,
+    /// The numbers that it has replaced in place.
+    old_numbers: Box<[(FieldId, u64)]>,
     /// The last moment of the old and of the new document, in milliseconds.
     last_millis: [u64; 2],
     /// The memory that it keeps.
@@ -211,11 +248,14 @@ struct Remembered {
 
 impl Remembered {
     /// The change without the documents that have expired by then.
-    fn at(&self, time: Timestamp) -> Change {
+    fn at(&self, time: Timestamp) -> Past<'_> {
         let [has_old, has_new] = self.last_millis.map(|last| last >= time.millis());
-        Change {
-            old: self.change.old.filter(|_| has_old),
-            new: self.change.new.filter(|_| has_new),
+        Past {
+            change: Change {
+                old: self.change.old.filter(|_| has_old),
+                new: self.change.new.filter(|_| has_new),
+            },
+            amended: (self.change.old.zip(Some(&*self.old_numbers))).filter(|it| !it.1.is_empty()),
         }
     }
 }
@@ -255,11 +295,51 @@ impl Index {
         document: Option<Extracted>,
         expires_at: Option<Timestamp>,
     ) -> u64 {
+        self.put_within(usize::MAX, key, document, expires_at).0
+    }
+
+    /// The same, unless indexing the document may take more memory than `free_bytes`. Then it changes nothing, and returns that size too.
+    pub fn put_within(
+        &mut self,
+        free_bytes: usize,
+        key: &[u8],
+        document: Option<Extracted>,
+        expires_at: Option<Timestamp>,
+    ) -> (u64, Option<usize>) {
         let mut steps = 0;
-        let change = self.store.put(key, document, &mut steps);
-        if change.old.or(change.new).is_none() {
-            return steps;
-        }
+        let change = match self.store.put(key, document, free_bytes, &mut steps) {
+            Ok(change) if change.old.or(change.new).is_some() => change,
+            unchanged => return (steps, unchanged.err()),
+        };
+        (
+            steps + self.remember(change, Box::default(), expires_at),
+            None,
+        )
+    }
+
+    /// As [`Index::put_until`] with the document that the key has already, and new values for these `NUMERIC` fields. Its time does not
+    /// depend on the other fields. Returns `None` and changes nothing if the key has no document, or if that must be built again.
+    pub fn amend(
+        &mut self,
+        key: &[u8],
+        numbers: &[(FieldId, Values)],
+        expires_at: Option<Timestamp>,
+    ) -> Option<u64> {
+        let id = *self.store.keys.get(key)?;
+        let old_numbers = self.store.replace_numbers(id, numbers)?;
+        let (old, new) = (Some(id), Some(id));
+        let steps = SEEK_STEPS * (1 + 2 * numbers.len() as u64);
+        Some(steps + self.remember(Change { old, new }, old_numbers, expires_at))
+    }
+
+    /// Records a change, and when its new document expires. Returns the steps taken.
+    fn remember(
+        &mut self,
+        change: Change,
+        old_numbers: Box<[(FieldId, u64)]>,
+        expires_at: Option<Timestamp>,
+    ) -> u64 {
+        let mut steps = 0;
         if self.changes.len() == CHANGES_MAX {
             steps += self.forget_oldest();
         }
@@ -274,12 +354,16 @@ impl Index {
         }
         self.changes.push_back(Remembered {
             change,
+            old_numbers,
             last_millis: expiries.map(|it| it.map_or(u64::MAX, |at| at.millis().saturating_sub(1))),
             retired_bytes,
         });
         self.retired_bytes += retired_bytes;
         while self.retired_bytes > RETIRED_BYTES_MAX {
             steps += self.forget_oldest();
+        }
+        if self.changes.capacity() > 8 * (self.changes.len() + 1) {
+            self.changes.shrink_to(2 * self.changes.len());
         }
         steps
     }
@@ -326,20 +410,25 @@ impl Index {
         each.map(|id| work.spend(4).map(|()| id)).collect()
     }
 
-    /// Links vectors, and takes that work from the steps that are `left`. Returns whether some still wait.
-    pub fn link(&mut self, left: &mut u64) -> bool {
-        let mut is_waiting = false;
-        for (field, column) in self.store.schema.fields.iter().zip(&mut self.store.columns) {
-            if let (FieldKind::Vector(field), Some(vectors)) = (&field.kind, &mut column.vectors) {
-                let each = plan::distance_steps(field.dimensions) + nearest::WALK_STEPS;
-                if *left > 0 {
-                    let distances = vectors.link(left.div_ceil(each) as usize) as u64;
-                    *left = left.saturating_sub(distances.saturating_mul(each));
-                }
-                is_waiting |= vectors.backlog() > 0;
+    /// [Links vectors](Vectors::link_by_task) for about so many steps, or returns a task that does. Returns the steps taken too, with
+    /// those of the tasks that have finished.
+    pub fn link(&mut self, steps: u64) -> (u64, Option<LinkTask>) {
+        /// The steps of a task. It copies the parts of the graph that it changes, so this bounds its memory.
+        const TASK_STEPS: u64 = 2_000_000;
+        /// Fewer vectors are linked here. Later fields and indexes wait for a task, and a steady writer would otherwise always have one.
+        const TASK_BACKLOG: usize = 64;
+        let mut spent = 0;
+        for vectors in self.store.columns.iter_mut().flat_map(|it| &mut it.vectors) {
+            let each = plan::distance_steps(vectors) + nearest::WALK_STEPS;
+            let limits = [steps.saturating_sub(spent), TASK_STEPS];
+            let [here, in_task] = limits.map(|it| it.div_ceil(each) as usize);
+            let (distances, task) = vectors.link_by_task(here, in_task, TASK_BACKLOG);
+            spent += distances as u64 * each;
+            if vectors.has_task() {
+                return (spent, task);
             }
         }
-        is_waiting
+        (spent, None)
     }
 
     /// The vectors of each field that has some.
@@ -362,7 +451,7 @@ impl Index {
     /// [`Error::OutOfWork`].
     pub fn statistics(&self, query: &Query, work: &mut Work) -> Result<Statistics, Error> {
         let plan = Plan::new(&self.store, &query.root, work)?;
-        scoring::statistics(&self.store, &plan, query.scorer, work)
+        scoring::statistics(&self.store, &plan, query, work)
     }
 
     /// This shard's part of a result.
@@ -376,37 +465,62 @@ impl Index {
         read_text: &mut ReadText<'_>,
         work: &mut Work,
     ) -> Result<Found, Error> {
-        let expired = self.store.bitmap(self.expired(selection.time, work)?);
-        Run::new(&self.store, selection, statistics, work)?.search(&expired, read_text, work)
+        let mut hits = Vec::new();
+        let keep = |hit, _: &mut Work| {
+            hits.push(hit);
+            Ok::<_, Error>(())
+        };
+        let total = self.visit_hits((selection, None), Some(statistics), read_text, work, keep)?;
+        Ok(Found { total, hits })
     }
 
-    /// The sort keys that a document has for these `SORTABLE` fields, under the names in `projection`.
+    /// Visits the hits of [`Index::search`], and returns its total. They have the fields of the projection if those are
+    /// [sortable](Projection::sortable). Without statistics, it scores as the only shard.
     ///
     /// # Errors
-    /// [`Error::OutOfWork`].
-    pub fn sort_keys(
+    /// [`Error::OutOfWork`], or that of `visit`.
+    pub fn visit_hits<E: From<Error>>(
         &self,
-        key: &[u8],
-        (projection, fields): (&Projection, &[FieldId]),
+        (selection, projection): (Selection<'_>, Option<&Projection>),
+        statistics: Option<&Statistics>,
+        read_text: &mut ReadText<'_>,
         work: &mut Work,
-    ) -> Result<Fields, Error> {
-        let (store, mut found) = (&self.store, Vec::with_capacity(fields.len()));
-        let Some(document) = store.keys.get(key).map(|id| &store.documents[*id]) else {
-            return Ok(found);
+        visit: impl FnMut(Hit, &mut Work) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        let expired = self.store.bitmap(self.expired(selection.time, work)?);
+        let plan = Plan::new(&self.store, &selection.query.root, work)?;
+        let own = match statistics.is_none() && selection.needs_statistics() {
+            true => scoring::statistics(&self.store, &plan, selection.query, work)?,
+            false => Statistics::default(),
         };
-        for ((_, name), id) in projection.named.iter().zip(fields) {
-            let value = match store.field(*id).map(|it| &it.kind) {
-                _ if document.lacks(*id) => None,
-                Some(FieldKind::Numeric) => {
-                    (document.numbers(*id).next()).map(|it| Value::Number(unordered(it)))
-                }
-                _ => (document.sort_text(*id, &store.lexicon)).map(|it| Value::Text(it.to_vec())),
-            };
-            let bytes = name.len() + value.as_ref().map_or(0, Value::memory_bytes);
-            work.spend(terms::CHECK_STEPS + bytes as u64 / 16)?;
-            found.extend(value.map(|it| (name.clone(), it)));
-        }
-        Ok(found)
+        let run = Run::new(
+            &self.store,
+            selection,
+            plan,
+            statistics.unwrap_or(&own),
+            work,
+        )?;
+        run.visit_hits(&expired, projection, read_text, work, visit)
+    }
+
+    /// Visits the key of each hit, with its values of these `SORTABLE` fields. Returns the total. The order must be [`Order::Any`],
+    /// without KNN.
+    ///
+    /// # Errors
+    /// [`Error::OutOfWork`], or that of `visit`.
+    pub fn visit_rows<E: From<Error>>(
+        &self,
+        selection: Selection<'_>,
+        fields: &[FieldId],
+        work: &mut Work,
+        visit: impl FnMut(&[u8], &mut Cells, &mut Work) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        assert_eq!(selection.resolved_order(), Order::Any);
+        let expired = self.store.bitmap(self.expired(selection.time, work)?);
+        let plan = Plan::new(&self.store, &selection.query.root, work)?;
+        let statistics = Statistics::default();
+        let run = Run::new(&self.store, selection, plan, &statistics, work)?;
+        run.visit_rows(&expired, fields, work, visit)
     }
 
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:
@@ -431,8 +545,9 @@ impl Index {
         let changes = self
             .changes
             .range((since - self.remembered_since()) as usize..);
-        Run::new(&self.store, selection, statistics, work)?.is_affected(
-            changes.map(|it| it.at(selection.time)),
+        let plan = Plan::new(&self.store, &selection.query.root, work)?;
+        Run::new(&self.store, selection, plan, statistics, work)?.is_affected(
+            changes.rev().map(|it| it.at(selection.time)),
             cutoff,
             work,
         )
@@ -514,6 +629,11 @@ fn unordered(bits: u64) -> f64 {
 /// About the memory of an allocation.
 fn allocation_bytes(size_bytes: usize) -> usize {
     size_bytes.next_multiple_of(16)
+}
+
+/// About the memory of a text in an [`Arc`].
+fn shared_bytes(text: &[u8]) -> usize {
+    allocation_bytes(2 * size_of::<usize>() + text.len())
 }
 
 /// About the memory of entries in a B-tree, whose nodes are a little more than half full.

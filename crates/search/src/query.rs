@@ -6,6 +6,7 @@
 mod attributes;
 mod explain;
 mod fields;
+mod fuzzy;
 mod lexer;
 mod options;
 mod parser;
@@ -18,11 +19,11 @@ use std::ops::Bound;
 use crate::schema::FieldId;
 
 pub use attributes::DISTANCES_MAX;
+pub use fuzzy::FUZZY_DISTANCE_MAX;
 pub(crate) use lexer::shown;
 pub use options::{LIST_ARGUMENTS_MAX, QueryOptions};
 pub(crate) use options::{invalid, keyword, take_list, take_number, take_values};
 pub use parser::{CLAUSES_MAX, DEPTH_MAX, PATTERN_BYTES_MAX, QUERY_BYTES_MAX};
-pub use word::FUZZY_DISTANCE_MAX;
 
 /// Which documents a search or aggregation finds, and how they are scored.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +34,8 @@ pub struct Query {
     pub knn: Option<Knn>,
     /// The names under which results have distances. [`VectorProbe::yields`] is a position here.
     pub distance_names: Vec<Vec<u8>>,
+    /// The positions there of the distances to `FLOAT64` fields.
+    pub double_distances: Vec<usize>,
     /// `INKEYS`.
     pub keys: Option<Vec<Vec<u8>>>,
     /// `SCORER`.
@@ -41,6 +44,8 @@ pub struct Query {
     pub payload: Vec<u8>,
     /// `WITHPAYLOADS`.
     pub yields_payloads: bool,
+    /// An expression calls `matched_terms`.
+    pub yields_terms: bool,
 }
 
 /// How matches are scored.
@@ -130,7 +135,7 @@ pub struct VectorProbe {
     /// A `VECTOR` field.
     pub field: FieldId,
     /// It has the field's dimensions.
-    pub vector: Vec<f32>,
+    pub vector: Vec<f64>,
     /// See [`Query::distance_names`].
     pub yields: Option<usize>,
 }

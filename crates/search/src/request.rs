@@ -1,6 +1,4 @@
 //! The arguments of `FT.SEARCH`.
-//!
-//! `WITHCOUNT` and `WITHOUTCOUNT` are hints: the total is always exact.
 
 #[cfg(test)]
 mod tests;
@@ -171,7 +169,6 @@ impl<'a> Given<'a> {
             "WITHSCORES" => self.with_scores = true,
             "WITHPAYLOADS" => self.with_payloads = true,
             "WITHSORTKEYS" => self.with_sort_keys = true,
-            "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "LIMIT" => self.limit = Some(take_limit(args)?),
             "RETURN" => self.returned = Some(take_returned(args)?),
             "HIGHLIGHT" => self.highlight = Some(take_highlight(args)?),
@@ -196,15 +193,6 @@ impl<'a> Given<'a> {
                     name,
                     !take_keyword(args, "ASC") && take_keyword(args, "DESC"),
                 ));
-            }
-            "FORMAT" => {
-                let [format] = take_values(args, "FORMAT")?.map(keyword);
-                if format != "STRING" {
-                    return Err(invalid(format!("FORMAT {format} is not supported")));
-                }
-            }
-            name @ ("EXPLAINSCORE" | "EXPANDER") => {
-                return Err(invalid(format!("{name} is not supported")));
             }
             _ => {
                 return Err(invalid(format!(

@@ -4,6 +4,7 @@ mod parse;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -75,6 +76,8 @@ pub struct Schema {
     pub score_field: Option<Identifier>,
     /// `PAYLOAD_FIELD`.
     pub payload_field: Option<Identifier>,
+    /// `INDEXALL`. `ENABLE` asks for a list of all documents, which every index has.
+    pub indexes_all: Option<bool>,
     /// `STOPWORDS`.
     pub stop_words: StopWords,
     /// Those of `NOOFFSETS`, `NOHL`, `NOFIELDS`, `NOFREQS` and `MAXTEXTFIELDS` that were given. They change no result, but the first two forbid `HIGHLIGHT` and `SUMMARIZE`.
@@ -233,6 +236,14 @@ impl Schema {
         (0..)
             .zip(&self.fields)
             .find(|(_, field)| field.name == name)
+    }
+
+    /// Where a document has the property of that name in a `FILTER`, unless the name is an invalid path.
+    pub(crate) fn identifier(&self, name: &[u8]) -> Option<Cow<'_, Identifier>> {
+        match self.field(name) {
+            Some((_, field)) => Some(Cow::Borrowed(&field.identifier)),
+            None => Identifier::parse(name, self.key_type).ok().map(Cow::Owned),
+        }
     }
 
     /// Whether the key has one of its prefixes.

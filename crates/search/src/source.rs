@@ -4,26 +4,31 @@
 
 #[cfg(test)]
 pub(crate) mod tests;
+mod touched;
 
 use std::borrow::Cow;
 
 use json::{Kind, View};
 use vectors::Element;
 
+pub use self::touched::Touched;
 use crate::Value;
 use crate::expression::Expression;
 use crate::schema::{Field, FieldId, FieldKind, Identifier, KeyType, Schema, VectorField, shown};
 use crate::text::{Language, lower_case};
+use crate::value::{is_plain_integer, rounding_error};
 
 /// The steps of [`json::Work`] that the paths of a schema may take in one document, besides [`PATH_STEPS_PER_BYTE`].
 pub const PATH_STEPS_MAX: usize = 4_000_000;
 /// The further steps for each byte of the document's text.
 pub const PATH_STEPS_PER_BYTE: usize = 32;
 
-/// The most that a schema may take from one key. Indexing it is one step, which may run in a turn.
-const DOCUMENT_BYTES_MAX: usize = 4 << 20;
-/// Each value counts this much more.
+/// The most that a schema may take from one key, by [`size_bytes`]. A shard indexes a key without a pause.
+pub const DOCUMENT_BYTES_MAX: usize = 16 << 20;
+/// Each value and each tag counts this much more.
 const VALUE_BYTES: usize = 16;
+/// The name under which filters and replies have the key.
+pub(crate) const KEY: &[u8] = b"__key";
 
 /// The latitudes beyond this have no geohash, and Redis refuses them.
 const LATITUDE_MAX: f64 = 85.051_128_78;
@@ -54,29 +59,94 @@ pub enum Values {
     Texts(Vec<Vec<u8>>),
     /// The tags, split, trimmed, and in lower case unless the field is case-sensitive; and the first value as it stands.
     Tags(Vec<Vec<u8>>, Vec<u8>),
-    /// None is NaN.
-    Numbers(Vec<f64>),
+    /// None is NaN. The first comes as it stands too if the index needs that: to sort an integer that no double holds, or for an
+    /// aggregation that reads it there.
+    Numbers(Vec<f64>, Vec<u8>),
     /// Longitudes and latitudes.
     Points(Vec<(f64, f64)>),
     /// Each has the field's dimensions.
-    Vectors(Vec<Vec<f32>>),
+    Vectors(Vec<Vec<f64>>),
 }
 
-impl Values {
-    fn size_bytes(&self) -> usize {
-        match self {
-            Values::Missing => 0,
-            Values::Texts(all) | Values::Tags(all, _) => {
-                all.iter().map(|it| VALUE_BYTES + it.len()).sum()
+/// The value of a hash's field, or the matches of a path.
+enum Found<'s> {
+    Text(Option<Cow<'s, [u8]>>),
+    Matches(Vec<View<'s>>),
+}
+
+impl Found<'_> {
+    /// See [`size_bytes`].
+    fn size_bytes(&self, kind: &FieldKind) -> usize {
+        let tags = |text: &[u8]| match kind {
+            FieldKind::Tag {
+                separator: Some(separator),
+                ..
+            } => text.split(|it| it == separator).count() - 1,
+            _ => 0,
+        };
+        let of_json = |view: &View<'_>| match kind {
+            FieldKind::Tag {
+                separator: Some(_), ..
+            } => tags(view.to_text().as_bytes()),
+            _ => 0,
+        };
+        let (bytes, values) = match (self, kind) {
+            (Found::Text(None), _) => (0, 0),
+            (Found::Text(Some(_)), FieldKind::Vector(it)) => (8 * it.dimensions, 1),
+            (Found::Matches(all), FieldKind::Vector(it)) => {
+                (8 * it.dimensions * all.len(), all.len())
             }
-            Values::Numbers(all) => (VALUE_BYTES + 8) * all.len(),
-            Values::Points(all) => (VALUE_BYTES + 16) * all.len(),
-            Values::Vectors(all) => all
-                .iter()
-                .map(|it| VALUE_BYTES + size_of_val(&it[..]))
-                .sum(),
+            (Found::Text(Some(text)), _) => (text.len(), 1 + tags(text)),
+            (Found::Matches(all), _) => (
+                all.iter().map(|it| it.size().text_bytes).sum(),
+                all.iter().map(|it| elements(*it) + of_json(it)).sum(),
+            ),
+        };
+        bytes + VALUE_BYTES * values
+    }
+}
+
+/// The number of values that a match stands for.
+fn elements(view: View<'_>) -> usize {
+    match view.kind() {
+        Kind::Array => view.len(),
+        _ => 1,
+    }
+}
+
+/// The size of the fields and the payload that a schema takes from a key, and the steps that this has taken. A vector counts 8 bytes
+/// per element, and a path that exceeds its limits nothing. The filter is asked only if that size exceeds the limit.
+///
+/// Writes are refused by it, so it is part of format 5.
+pub fn size_bytes(schema: &Schema, key: &[u8], source: Source<'_>) -> (usize, u64) {
+    const PAYLOAD: FieldKind = FieldKind::Text {
+        weight: 0.0,
+        stems: false,
+    };
+    if source.key_type() != schema.key_type {
+        return (0, 1);
+    }
+    let (mut reader, mut bytes, mut steps) = (Reader::new(source), 0, 0);
+    reader.copies = false;
+    let fields = schema.fields.iter().map(|it| (&it.identifier, &it.kind));
+    for (identifier, kind) in fields.chain(schema.payload_field.iter().map(|it| (it, &PAYLOAD))) {
+        // A schema may name one large value a thousand times.
+        if bytes <= 64 * DOCUMENT_BYTES_MAX {
+            let own = reader.find(identifier).map_or(0, |it| it.size_bytes(kind));
+            let is_scanned = matches!(kind, FieldKind::Tag { .. });
+            (bytes, steps) = (bytes + own, steps + 8 + usize::from(is_scanned) * own / 16);
         }
     }
+    reader.copies = true;
+    if let Some((_, filter)) = schema
+        .filter
+        .as_ref()
+        .filter(|_| bytes > DOCUMENT_BYTES_MAX)
+    {
+        steps += bytes / 16;
+        bytes *= usize::from(reader.passes(filter, schema, key) != Ok(false));
+    }
+    (bytes, (steps + reader.work.steps()) as u64)
 }
 
 /// What an index takes from a key.
@@ -86,7 +156,7 @@ pub struct Extracted {
     pub fields: Vec<Values>,
     /// For its stems.
     pub language: Language,
-    /// Between 0 and 1.
+    /// It is finite.
     pub score: f64,
     /// Empty for none.
     pub payload: Vec<u8>,
@@ -104,32 +174,42 @@ pub fn extract(
     extract_metered(schema, key, source).0
 }
 
-/// As [`extract`], with the steps that its paths have taken.
+/// The parts of its limits that an extraction has used.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Of [`PATH_STEPS_MAX`] and [`PATH_STEPS_PER_BYTE`].
+    pub steps: usize,
+    /// Of [`DOCUMENT_BYTES_MAX`].
+    pub bytes: usize,
+}
+
+/// As [`extract`], with its usage.
 pub fn extract_metered(
     schema: &Schema,
     key: &[u8],
     source: Source<'_>,
-) -> (Result<Option<Extracted>, String>, u64) {
-    let mut reader = Reader::new(source);
-    (
-        read_fields(schema, key, &mut reader),
-        reader.work.steps() as u64,
-    )
+) -> (Result<Option<Extracted>, String>, Usage) {
+    let (mut reader, mut bytes) = (Reader::new(source), 0);
+    let extracted = read_fields(schema, key, &mut reader, &mut bytes);
+    let steps = reader.work.steps();
+    (extracted, Usage { steps, bytes })
 }
 
 fn read_fields(
     schema: &Schema,
     key: &[u8],
     reader: &mut Reader<'_>,
+    taken_bytes: &mut usize,
 ) -> Result<Option<Extracted>, String> {
     if reader.source.key_type() != schema.key_type {
         return Ok(None);
     }
-    let mut left_bytes = DOCUMENT_BYTES_MAX;
-    let mut take = |bytes| {
-        left_bytes = (left_bytes.checked_sub(bytes))
-            .ok_or("the indexed fields of a document may take 4 MiB together")?;
-        Ok::<_, String>(())
+    let mut take = |bytes: usize| {
+        *taken_bytes += bytes;
+        match *taken_bytes <= DOCUMENT_BYTES_MAX {
+            true => Ok(()),
+            false => Err("the indexed fields of a document may take 16 MiB together"),
+        }
     };
     if let Some((_, filter)) = &schema.filter
         && !reader.passes(filter, schema, key)?
@@ -139,14 +219,11 @@ fn read_fields(
     let mut fields = Vec::with_capacity(schema.fields.len());
     for field in &schema.fields {
         let failure = |reason| format!("Field `{}`: {reason}", shown(&field.name));
-        let values = reader.values(field).map_err(failure)?;
-        take(values.size_bytes())?;
-        fields.push(values);
+        let found = reader.find(&field.identifier).map_err(failure)?;
+        take(found.size_bytes(&field.kind))?;
+        fields.push(values(field, found).map_err(failure)?);
     }
-    let score = match numeric(reader.optional(schema.score_field.as_ref())?) {
-        Value::Number(score) => score.clamp(0.0, 1.0),
-        _ => schema.default_score,
-    };
+    let score = numeric(reader.optional(schema.score_field.as_ref())?).number();
     let payload = match reader.optional(schema.payload_field.as_ref())? {
         Value::Text(payload) => payload,
         _ => Vec::new(),
@@ -156,7 +233,9 @@ fn read_fields(
         fields,
         payload,
         language: language(schema, &reader.optional(schema.language_field.as_ref())?),
-        score,
+        score: score
+            .filter(|it| it.is_finite())
+            .unwrap_or(schema.default_score),
     }))
 }
 
@@ -169,7 +248,8 @@ pub(crate) fn language(schema: &Schema, value: &Value) -> Language {
 /// The text by which a `TEXT` field sorts: the first of its [`Values::Texts`].
 pub fn sort_text(schema: &Schema, field: FieldId, source: Source<'_>) -> Option<Vec<u8>> {
     let field = schema.fields.get(usize::from(field))?;
-    match Reader::new(source).values(field) {
+    let found = Reader::new(source).find(&field.identifier);
+    match found.and_then(|it| values(field, it)) {
         Ok(Values::Texts(texts)) if source.key_type() == schema.key_type => {
             texts.into_iter().next()
         }
@@ -191,6 +271,8 @@ impl Source<'_> {
 struct Reader<'s> {
     source: Source<'s>,
     work: json::Work,
+    /// Whether its caller copies the matches of paths.
+    copies: bool,
 }
 
 impl<'s> Reader<'s> {
@@ -200,7 +282,11 @@ impl<'s> Reader<'s> {
             Source::Json(root) => root.size().text_bytes,
         };
         let work = json::Work::within(PATH_STEPS_MAX + PATH_STEPS_PER_BYTE * text_bytes);
-        Reader { source, work }
+        Reader {
+            source,
+            work,
+            copies: true,
+        }
     }
 
     fn select(&mut self, identifier: &Identifier, root: View<'s>) -> Result<Vec<View<'s>>, String> {
@@ -209,7 +295,8 @@ impl<'s> Reader<'s> {
         };
         let found = path.select(root, &mut self.work).and_then(|found| {
             // Matches can overlap or repeat, so their copies could be far larger than the document.
-            let bytes = found.iter().map(|it| it.size().text_bytes).sum();
+            let copied = found.iter().filter(|_| self.copies);
+            let bytes = copied.map(|it| it.size().text_bytes).sum();
             self.work.spend(bytes).map(|()| found)
         });
         found.map_err(|error| error.to_string())
@@ -227,33 +314,34 @@ impl<'s> Reader<'s> {
         identifier.map_or(Ok(Value::Null), |it| self.first(it))
     }
 
-    /// A filter that fails, as for a missing operand, does not hold.
     fn passes(&mut self, filter: &Expression, schema: &Schema, key: &[u8]) -> Result<bool, String> {
         let mut values = Vec::new();
         for name in filter.properties() {
             values.push(match schema.field(name) {
-                _ if name == b"__key" => Value::Text(key.to_vec()),
+                _ if name == KEY => Value::Text(key.to_vec()),
                 Some((_, field)) if field.kind == FieldKind::Numeric => {
                     numeric(self.first(&field.identifier)?)
                 }
-                Some((_, field)) => self.first(&field.identifier)?,
-                None => match Identifier::parse(name, schema.key_type) {
-                    Ok(identifier) => self.first(&identifier)?,
-                    Err(_) => Value::Null,
-                },
+                _ => self.optional(schema.identifier(name).as_deref())?,
             });
         }
-        Ok(filter.holds(&|at| &values[at]) == Ok(true))
+        let holds = filter.holds(&|at| &values[at]);
+        holds.map_err(|_| "the FILTER needs too much work for this document".to_owned())
     }
 
-    fn values(&mut self, field: &Field) -> Result<Values, String> {
+    fn find(&mut self, identifier: &Identifier) -> Result<Found<'s>, String> {
         match self.source {
-            Source::Hash(hash) => match hash.get(&field.identifier.text) {
-                Some(text) => from_texts(field, vec![text.into_owned()]),
-                None => Ok(Values::Missing),
-            },
-            Source::Json(root) => from_json(field, self.select(&field.identifier, root)?),
+            Source::Hash(hash) => Ok(Found::Text(hash.get(&identifier.text))),
+            Source::Json(root) => self.select(identifier, root).map(Found::Matches),
         }
+    }
+}
+
+fn values(field: &Field, found: Found<'_>) -> Result<Values, String> {
+    match found {
+        Found::Text(Some(text)) => from_texts(field, vec![text.into_owned()]),
+        Found::Text(None) => Ok(Values::Missing),
+        Found::Matches(matches) => from_json(field, matches),
     }
 }
 
@@ -262,9 +350,9 @@ pub(crate) fn value(view: View<'_>) -> Value {
     match view.kind() {
         Kind::Null => Value::Null,
         Kind::Boolean => Value::Number(f64::from(view.boolean() == Some(true))),
-        Kind::Number => view
-            .number()
-            .map_or(Value::Null, |it| Value::Number(it.to_f64())),
+        Kind::Number => view.number().map_or(Value::Null, |it| {
+            Value::numeral(it.to_f64(), view.to_text().as_bytes())
+        }),
         _ => Value::Text(
             view.string()
                 .unwrap_or_else(|| view.to_text())
@@ -277,7 +365,10 @@ pub(crate) fn value(view: View<'_>) -> Value {
 /// Turns the text of a number into that number, and keeps any other value.
 pub(crate) fn numeric(value: Value) -> Value {
     match &value {
-        Value::Text(text) => number(text).map_or(value, Value::Number),
+        Value::Text(text) => match number(text) {
+            Some(number) => Value::numeral(number, text),
+            None => value,
+        },
         _ => value,
     }
 }
@@ -316,8 +407,6 @@ fn from_texts(field: &Field, texts: Vec<Vec<u8>>) -> Result<Values, String> {
                 .flat_map(|text| text.split(|byte| Some(*byte) == separator))
                 .map(|tag| separator.map_or(tag, |_| tag.trim_ascii()))
                 .filter(|tag| field.indexes_empty || !tag.is_empty())
-                // So many make the document too large.
-                .take(DOCUMENT_BYTES_MAX / VALUE_BYTES + 1)
                 .map(|tag| match is_case_sensitive {
                     true => tag.to_vec(),
                     false => lower_case(tag),
@@ -328,12 +417,14 @@ fn from_texts(field: &Field, texts: Vec<Vec<u8>>) -> Result<Values, String> {
                 texts.into_iter().next().unwrap_or_default(),
             ))
         }
-        FieldKind::Numeric => each
-            .map(|text| {
-                number(text).ok_or_else(|| format!("Invalid numeric value: '{}'", shown(text)))
-            })
-            .collect::<Result<_, _>>()
-            .map(Values::Numbers),
+        FieldKind::Numeric => {
+            let invalid = |text| format!("Invalid numeric value: '{}'", shown(text));
+            let numbers = each.map(|text| number(text).ok_or_else(|| invalid(text)));
+            let numbers = numbers.collect::<Result<_, _>>()?;
+            let first = (texts.into_iter().next())
+                .filter(|it| field.is_sortable && !is_plain_integer(it) || rounding_error(it) != 0);
+            Ok(Values::Numbers(numbers, first.unwrap_or_default()))
+        }
         FieldKind::Geo => each
             .map(point)
             .collect::<Result<_, _>>()
@@ -357,6 +448,7 @@ fn from_json(field: &Field, mut matches: Vec<View<'_>>) -> Result<Values, String
     if matches.is_empty() {
         return Ok(Values::Missing);
     }
+    let first = matches[0];
     let each = matches.into_iter();
     let mismatch = |view: View<'_>| {
         let (found, wanted) = (view.kind(), field.kind.name());
@@ -366,7 +458,10 @@ fn from_json(field: &Field, mut matches: Vec<View<'_>>) -> Result<Values, String
         FieldKind::Numeric => each
             .map(|view| Ok(view.number().ok_or_else(|| mismatch(view))?.to_f64()))
             .collect::<Result<_, _>>()
-            .map(Values::Numbers),
+            .map(|numbers| {
+                let text = Some(first.to_text()).filter(|it| rounding_error(it.as_bytes()) != 0);
+                Values::Numbers(numbers, text.unwrap_or_default().as_bytes().to_vec())
+            }),
         FieldKind::Vector(field) => each
             .map(|view| match view.kind() {
                 Kind::Array => json_vector(field, view),
@@ -388,7 +483,7 @@ fn from_json(field: &Field, mut matches: Vec<View<'_>>) -> Result<Values, String
     }
 }
 
-fn blob_vector(field: &VectorField, blob: &[u8]) -> Result<Vec<f32>, String> {
+fn blob_vector(field: &VectorField, blob: &[u8]) -> Result<Vec<f64>, String> {
     let (found, expected) = (blob.len(), field.dimensions * field.element.size_bytes());
     let vector = field.element.decode(blob, field.dimensions);
     vector.ok_or_else(|| match found == expected {
@@ -397,7 +492,7 @@ fn blob_vector(field: &VectorField, blob: &[u8]) -> Result<Vec<f32>, String> {
     })
 }
 
-fn json_vector(field: &VectorField, array: View<'_>) -> Result<Vec<f32>, String> {
+fn json_vector(field: &VectorField, array: View<'_>) -> Result<Vec<f64>, String> {
     let (found, expected) = (array.len(), field.dimensions);
     if found != expected {
         return Err(format!(
@@ -406,7 +501,8 @@ fn json_vector(field: &VectorField, array: View<'_>) -> Result<Vec<f32>, String>
     }
     // A query's blob has the field's type, so a vector must be rounded to that type to be at distance 0 from itself.
     let round = |number: f64| match field.element {
-        Element::Float32 | Element::Float64 => Some(number),
+        Element::Float64 => Some(number),
+        Element::Float32 => Some(f64::from(number as f32)),
         Element::Float16 => json::Precision::F16.round(number),
         Element::BFloat16 => json::Precision::BF16.round(number),
         Element::Int8 => Some(number).filter(|it| *it == f64::from(*it as i8)),
@@ -415,7 +511,7 @@ fn json_vector(field: &VectorField, array: View<'_>) -> Result<Vec<f32>, String>
     let mut vector = Vec::with_capacity(expected);
     for (at, child) in array.children().enumerate() {
         let element = child.value.number().and_then(|it| round(it.to_f64()));
-        let element = element.map(|it| it as f32).filter(|it| it.is_finite());
+        let element = element.filter(|it| it.is_finite());
         vector.push(element.ok_or_else(|| format!("Invalid vector element at index {at}"))?);
     }
     Ok(vector)

@@ -81,7 +81,10 @@ impl Language {
         chinese::split(text, &mut |piece| {
             let start = piece.start;
             tokenize(&text[piece], &mut |term, span| {
-                visit(term, start + span.start..start + span.end);
+                visit(
+                    &chinese::simplified(term),
+                    start + span.start..start + span.end,
+                );
             });
         });
     }
@@ -100,13 +103,33 @@ impl Language {
 
 /// The words that are neither indexed nor searched for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct StopWords(pub Option<Vec<Vec<u8>>>);
+pub struct StopWords {
+    /// In lower case. `None` stands for the default list.
+    pub listed: Option<Vec<Vec<u8>>>,
+    /// The other forms that Chinese tokens have for them.
+    simplified: Vec<Vec<u8>>,
+}
 
 impl StopWords {
-    /// Whether a term in lower case is one. `None` stands for the default list.
+    /// These in place of the default list.
+    pub fn of(words: &[Vec<u8>]) -> StopWords {
+        let listed = Vec::from_iter(words.iter().map(|it| lower_case(it)));
+        let foreign = listed.iter().filter(|it| !it.is_ascii());
+        let simplified =
+            foreign.filter_map(|word| Some(chinese::simplified(word)).filter(|it| it != word));
+        StopWords {
+            simplified: simplified.collect(),
+            listed: Some(listed),
+        }
+    }
+
+    /// Whether a term in lower case is one.
     pub fn contains(&self, term: &[u8]) -> bool {
-        match &self.0 {
-            Some(words) => words.iter().any(|word| word == term),
+        match &self.listed {
+            Some(words) => words
+                .iter()
+                .chain(&self.simplified)
+                .any(|word| word == term),
             None => DEFAULT_STOP_WORDS.iter().any(|it| it.as_bytes() == term),
         }
     }
@@ -229,7 +252,7 @@ mod tests {
 
     #[test]
     fn chinese_has_a_token_for_each_character() {
-        let (text, mut found) = ("我爱Redis-8，𠀀。a\\-b".as_bytes(), Vec::new());
+        let (text, mut found) = ("我愛Redis-8，𠀀。a\\-b".as_bytes(), Vec::new());
         Language::by_name(b"chinese")
             .unwrap()
             .tokenize(text, &mut |term, span| {
@@ -243,9 +266,10 @@ mod tests {
 
     #[test]
     fn a_list_of_stop_words_replaces_the_default() {
-        let own = StopWords(Some(vec![b"foo".to_vec()]));
+        let own = StopWords::of(&["Foo".into(), "們".into()]);
+        assert!(own.contains("们".as_bytes()));
         let found = |words: &StopWords| [b"the", b"foo"].map(|it| words.contains(it));
-        assert_eq!(found(&StopWords(None)), [true, false]);
+        assert_eq!(found(&StopWords::default()), [true, false]);
         assert_eq!(found(&own), [false, true]);
     }
 }

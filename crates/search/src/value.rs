@@ -11,6 +11,8 @@ pub const LIST_DEPTH_MAX: usize = 64;
 
 /// The significant digits of a number that is not an integer.
 const DIGITS: usize = 12;
+/// From here on, different integers can have the same nearest float.
+pub(crate) const INTEGERS_MAX: f64 = (1_u64 << 53) as f64;
 
 /// A value that a document or an expression has.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -20,6 +22,8 @@ pub enum Value {
     Null,
     /// It may be NaN.
     Number(f64),
+    /// A number of a document, with the text that it is stored and returned as.
+    Numeral(f64, Box<[u8]>),
     /// Any bytes.
     Text(Vec<u8>),
     /// Several, at most [`LIST_DEPTH_MAX`] deep.
@@ -27,18 +31,77 @@ pub enum Value {
 }
 
 impl Value {
+    /// A number and the text that it was read from.
+    pub(crate) fn numeral(number: f64, text: &[u8]) -> Value {
+        match is_plain_integer(text) {
+            true => Value::Number(number),
+            false => Value::Numeral(number, text.into()),
+        }
+    }
+
+    /// A number whose text reads back as the same number.
+    pub(crate) fn exact(number: f64) -> Value {
+        match number_text(number).parse() == Ok(number) {
+            true => Value::Number(number),
+            false => Value::Numeral(number, format!("{number:?}").into_bytes().into()),
+        }
+    }
+
+    /// Replaces each [`Value::Numeral`] in it by its number.
+    pub fn drop_numerals(&mut self) {
+        self.replace_numerals(|number, _| Value::Number(number));
+    }
+
+    pub(crate) fn replace_numerals(&mut self, new: fn(f64, &[u8]) -> Value) {
+        match self {
+            Value::Numeral(number, text) => *self = new(*number, text),
+            Value::List(items) => items.iter_mut().for_each(|it| it.replace_numerals(new)),
+            _ => {}
+        }
+    }
+
+    /// The number, unless it is a text or no number at all.
+    pub(crate) fn number(&self) -> Option<f64> {
+        match self {
+            Value::Number(number) | Value::Numeral(number, _) => Some(*number),
+            _ => None,
+        }
+    }
+
+    /// A number as it is, or a text that is one as a numeral.
+    pub(crate) fn to_numeral(&self) -> Option<Value> {
+        match self {
+            Value::Text(text) => Some(Value::numeral(self.to_number()?, text)),
+            _ => self.number().map(|_| self.clone()),
+        }
+    }
+
+    /// The order of two values that both have this number. Different integers may.
+    pub(crate) fn break_tie(&self, other: &Value, number: f64) -> Ordering {
+        let error = |value: &Value| match value {
+            _ if number.abs() < INTEGERS_MAX => 0,
+            Value::Numeral(_, text) => rounding_error(text),
+            Value::Text(text) => rounding_error(text),
+            _ => 0,
+        };
+        error(self).cmp(&error(other))
+    }
+
     /// A total order: numbers, then texts, then lists, then nulls. NaN is the last number, and -0 equals 0.
     pub fn compare(&self, other: &Value) -> Ordering {
+        if let Some((left, right)) = self.number().zip(other.number()) {
+            return match left.partial_cmp(&right) {
+                Some(Ordering::Equal) => self.break_tie(other, left),
+                order => order.unwrap_or_else(|| left.is_nan().cmp(&right.is_nan())),
+            };
+        }
         let rank = |value: &Value| match value {
-            Value::Number(_) => 0,
+            Value::Number(_) | Value::Numeral(..) => 0,
             Value::Text(_) => 1,
             Value::List(_) => 2,
             Value::Null => 3,
         };
         match (self, other) {
-            (Value::Number(one), Value::Number(other)) => {
-                (one.partial_cmp(other)).unwrap_or_else(|| one.is_nan().cmp(&other.is_nan()))
-            }
             (Value::Text(one), Value::Text(other)) => one.cmp(other),
             (Value::List(one), Value::List(other)) => (one.iter().zip(other))
                 .map(|(one, other)| one.compare(other))
@@ -52,6 +115,7 @@ impl Value {
     pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(number_text(*number).into_bytes().into()),
+            Value::Numeral(_, text) => Some(Cow::Borrowed(text)),
             Value::Text(text) => Some(text.into()),
             Value::Null | Value::List(_) => None,
         }
@@ -60,7 +124,7 @@ impl Value {
     /// A number, or a text that is one.
     pub fn to_number(&self) -> Option<f64> {
         match self {
-            Value::Number(number) => Some(*number),
+            Value::Number(number) | Value::Numeral(number, _) => Some(*number),
             Value::Text(text) => str::from_utf8(text.trim_ascii_start()).ok()?.parse().ok(),
             Value::Null | Value::List(_) => None,
         }
@@ -71,10 +135,26 @@ impl Value {
         size_of::<Value>()
             + match self {
                 Value::Null | Value::Number(_) => 0,
+                Value::Numeral(_, text) => text.len(),
                 Value::Text(text) => text.len(),
                 Value::List(items) => items.iter().map(Value::memory_bytes).sum(),
             }
     }
+}
+
+/// Whether [`Value::to_text`] is sure to give this text for its number.
+pub(crate) fn is_plain_integer(text: &[u8]) -> bool {
+    let digits = text.strip_prefix(b"-").unwrap_or(text);
+    text == b"0"
+        || matches!(digits, [b'1'..=b'9', ..])
+            && digits.len() <= 15
+            && digits.iter().all(u8::is_ascii_digit)
+}
+
+/// What the text of an integer is above its nearest double; 0 for any other text.
+pub(crate) fn rounding_error(text: &[u8]) -> i128 {
+    let integer = (text.len() > 15).then(|| str::from_utf8(text).ok()?.parse::<i128>().ok());
+    integer.flatten().map_or(0, |it| it - it as f64 as i128)
 }
 
 fn number_text(number: f64) -> String {
@@ -116,7 +196,8 @@ impl Layout<'_, Vec<u8>> for OwnedBytes {
 /// The layout of [`Fields`](crate::content::Fields).
 pub type NamedValues = List<(OwnedBytes, Plain)>;
 
-/// A kind u8, then nothing for null (0), the bits u64 of a number (1), a byte string (2), or a count u32 and the items of a list (3).
+/// A kind u8, then nothing for null (0), the bits u64 of a number (1), a byte string (2), a count u32 and the items of a list (3), or the
+/// bits and the text of a numeral (4).
 impl Layout<'_, Value> for Plain {
     fn put(value: &Value, out: &mut Vec<u8>) {
         match value {
@@ -128,6 +209,11 @@ impl Layout<'_, Value> for Plain {
             Value::Text(text) => {
                 out.push(2);
                 OwnedBytes::put(text, out);
+            }
+            Value::Numeral(number, text) => {
+                out.push(4);
+                Plain::put(&number.to_bits(), out);
+                Plain::put(&&text[..], out);
             }
             Value::List(items) => {
                 out.push(3);
@@ -152,6 +238,10 @@ fn read_within(depth: usize, fields: &mut Fields<'_>, name: &'static str) -> Dec
             let items = (0..fields.read::<u32>(name)?).map(|_| read_within(depth, fields, name));
             items.collect::<Decoded<_>>().map(Value::List)
         }
+        4 => Ok(Value::Numeral(
+            f64::from_bits(fields.read(name)?),
+            fields.read::<&[u8]>(name)?.into(),
+        )),
         found => Err(DecodeError::Kind { what: name, found }),
     }
 }
@@ -163,6 +253,11 @@ mod tests {
     fn ascending() -> Vec<Value> {
         let numbers = [f64::NEG_INFINITY, -1.5, 0.0, 2.0, f64::INFINITY, f64::NAN];
         let mut all = numbers.map(Value::Number).to_vec();
+        let numerals = ["19.90", "9007199254740992", "9007199254740993"];
+        all.splice(
+            4..4,
+            numerals.map(|it| Value::numeral(it.parse().unwrap(), it.as_bytes())),
+        );
         all.extend(["", "10", "2"].map(|text| Value::Text(text.into())));
         all.extend([0..0, 0..1, 0..2, 1..2].map(|range| Value::List(all[range].to_vec())));
         all.push(Value::Null);

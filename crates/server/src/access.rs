@@ -7,7 +7,7 @@ pub(crate) mod revoke;
 
 use coordinator::acl::{Catalog, User};
 
-/// Whether the call is well-formed, and the user may make it.
+/// Whether the command is well-formed and the user is allowed to run it.
 pub(crate) fn may_run(user: &User, catalog: &Catalog, args: &[&[u8]]) -> bool {
     let spec = catalog.by_name(args[0]).and_then(|it| it.check(args).ok());
     spec.is_some_and(|spec| user.check(spec, args).is_ok())

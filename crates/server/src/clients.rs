@@ -3,7 +3,6 @@
 pub(crate) mod blocked;
 pub(crate) mod blocking_keys;
 mod draining;
-pub(crate) mod half_closed;
 pub(crate) mod logins;
 pub(crate) mod memory;
 pub(crate) mod pause;
@@ -15,10 +14,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use base::{Db, NodeId, Timestamp, lock};
-use commands::Reply;
 use coordinator::acl::DEFAULT;
 use coordinator::message::ClientAction;
 use coordinator::sentinel::Transport;
+use engine::Reply;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -31,33 +30,33 @@ const UNBLOCKED: Reply<'static> = Reply::Error(std::borrow::Cow::Borrowed(
     "UNBLOCKED client unblocked via CLIENT UNBLOCK",
 ));
 
-/// What is known of one client. Its own core writes; any core reads.
+/// The shared state of one client. Its own core writes it, and any core may read it.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) address: SocketAddr,
     pub(crate) local_address: SocketAddr,
-    /// The number that the operating system knows its socket by.
+    /// The file descriptor of its socket.
     pub(crate) descriptor: i32,
     pub(crate) since: Timestamp,
     active: AtomicU64,
-    /// How many commands are queued since MULTI; -1 without one.
+    /// The number of commands queued since `MULTI`; -1 outside a transaction.
     queued: AtomicI64,
-    /// The client that is told in its place, 0 for itself; -1 if it is told of nothing.
+    /// The id of the client that receives its invalidations: 0 for itself, -1 if tracking is off.
     redirect: AtomicI64,
-    described: Mutex<Described>,
+    info: Mutex<ClientInfo>,
     pub(crate) flags: Flags,
     pub(crate) counters: Counters,
     pub(crate) account: Account,
-    /// For how many checks in a row, a second apart, its output has been above the soft limit.
+    /// The number of consecutive checks, a second apart, that found its output above the soft limit.
     pub(crate) over_soft_limit: Counter,
     kill: Notify,
-    /// Messages that wait for it, as bytes.
+    /// The encoded messages that are queued for the client.
     pushes: Mutex<Pushes>,
     pushed: Notify,
-    /// To how many channels, patterns and shard channels it listens.
+    /// The number of subscribed channels, patterns and shard channels.
     subscriptions: [AtomicU32; 3],
-    /// Whether it waits for a key, and whether somebody wants that to end: a [`Waiting`].
+    /// A [`Waiting`]: whether the client is blocked, and whether it was asked to unblock.
     waiting: AtomicU8,
     unblocked: Notify,
     pub(crate) blocking_keys: BlockingKeys,
@@ -68,27 +67,27 @@ pub(crate) struct Client {
 #[derive(Debug, Default)]
 pub(crate) struct Flags {
     pub(crate) encrypted: Flag,
-    /// It found this node by Sentinel discovery.
+    /// The client found this node by Sentinel discovery.
     pub(crate) referred: Flag,
-    /// It has asked this node as a Sentinel.
+    /// The client has sent a Sentinel lookup to this node.
     pub(crate) looks_up: Flag,
-    /// It has sent `INFO`, so it may be monitoring this very node.
+    /// The client has sent `INFO`, so it may be monitoring this particular node.
     pub(crate) inspects: Flag,
     pub(crate) on_cluster_port: Flag,
     pub(crate) on_sentinel_port: Flag,
     /// [`Client::kill`] was called.
     pub(crate) killed: Flag,
-    /// It was killed for its memory, so it gets no further reply.
+    /// The client was killed for its memory use, so it gets no further reply.
     pub(crate) evicted: Flag,
-    /// It has lost its access: the commands that it has already sent do not run.
+    /// The client has lost its access: the commands that it has already sent do not run.
     pub(crate) revoked: Flag,
-    /// It waits for the reply to a read of keys that it tracks.
+    /// The client awaits the reply to a read of tracked keys.
     pub(crate) reading: Flag,
-    /// It has flooded the audit log, so its next command waits.
+    /// The client has flooded the audit log, so its next command waits.
     pub(crate) throttled: Flag,
-    /// It is the importer with which this node loads the data of a Redis.
+    /// The client is the in-process importer that loads the data of a Redis.
     pub(crate) is_loader: Flag,
-    /// It sees all calls.
+    /// The client has sent `MONITOR`.
     pub(crate) monitoring: Flag,
 }
 
@@ -115,7 +114,7 @@ pub(crate) struct Counters {
     pub(crate) reads: Counter,
     /// Completed commands, with those of its transactions and scripts.
     pub(crate) commands: Counter,
-    /// The commands that it sent, and the number of rounds that took them.
+    /// `pipelined` counts the commands received, and `pipelines` the passes over the input buffer that dispatched them.
     pub(crate) pipelined: Counter,
     pub(crate) pipelines: Counter,
     pub(crate) watched_keys: Counter,
@@ -123,7 +122,8 @@ pub(crate) struct Counters {
     /// The index of the core that serves it.
     pub(crate) thread: Counter,
     pub(crate) db: Counter,
-    /// The bytes of input from the current command on, while that may report them.
+    /// The bytes of buffered input from the current command on (`qbuf`). It is set only while a command runs that the session handles
+    /// itself, without a shard, because that command may be `CLIENT LIST`.
     pub(crate) query_bytes: Counter,
 }
 
@@ -146,23 +146,24 @@ impl Counter {
     }
 }
 
-/// How a client stands that may wait for a key.
+/// The blocking state of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 enum Waiting {
     No,
     Yes,
-    /// It is to be told that its time is over.
-    EndsInTime,
-    /// It is to be told that it was unblocked.
+    /// Unblocked, with the reply for a timeout.
+    EndsWithTimeout,
+    /// Unblocked, with an error.
     EndsWithError,
-    /// It waits for the end of `CLIENT PAUSE`, and cannot be unblocked.
+    /// Waiting for the end of `CLIENT PAUSE`, which `CLIENT UNBLOCK` cannot end.
     Paused,
-    /// Its command has not begun to wait: it tries keys in several shards, resolves a stream's `$`, or sets up a subscription.
+    /// The command is not yet queued at a shard. It is still trying keys in several shards, resolving a stream's `$`, or setting up a
+    /// subscription.
     Starting,
 }
 
-/// The client waits for a key as long as this lives.
+/// A guard that marks the client as blocked until it is dropped.
 pub(crate) struct Blocked<'c>(&'c Client);
 
 impl Drop for Blocked<'_> {
@@ -174,17 +175,17 @@ impl Drop for Blocked<'_> {
 #[derive(Debug, Default)]
 struct Pushes {
     bytes: Vec<u8>,
-    /// There were too many: it is being hung up on.
+    /// No more messages are accepted, because the connection is closing.
     over: bool,
 }
 
-/// What a client says about itself, and what it did last.
+/// A client's name, user, library, options and last command.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Described {
+pub(crate) struct ClientInfo {
     pub(crate) name: String,
-    /// Which user it is.
+    /// The name of its ACL user.
     pub(crate) user: String,
-    /// `None` until it is authenticated.
+    /// `None` until the client is authenticated.
     pub(crate) login: Option<Login>,
     pub(crate) library_name: String,
     pub(crate) library_version: String,
@@ -192,16 +193,18 @@ pub(crate) struct Described {
     pub(crate) resp3: bool,
     pub(crate) no_evict: bool,
     pub(crate) no_touch: bool,
-    /// It has sent `READONLY`.
+    /// The client has sent `READONLY`.
     pub(crate) read_only: bool,
-    /// It tracks keys by prefix.
+    /// The client tracks keys by prefix (`BCAST`).
     pub(crate) broadcast: bool,
-    /// It has sent `CLIENT CAPA redirect`.
+    /// The client has sent `CLIENT CAPA redirect`.
     pub(crate) follows_redirects: bool,
 }
 
-impl Described {
-    /// Whether it may be phpredis or redisc. Before version 5.8, ioredis shows only in the names of its connections.
+impl ClientInfo {
+    /// Whether the client has not identified its library, which may then be phpredis or redisc. If there is only one primary, the cluster
+    /// port shows such clients a replica as a second primary. ioredis before version 5.8 sends no library name, and is recognized by its
+    /// connection names.
     pub(crate) fn is_anonymous(&self) -> bool {
         self.library_name.is_empty() && !self.resp3 && !self.name.starts_with("ioredis")
     }
@@ -219,8 +222,8 @@ impl Client {
         Timestamp::from_millis(self.active.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn described(&self) -> MutexGuard<'_, Described> {
-        lock(&self.described)
+    pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {
+        lock(&self.info)
     }
 
     pub(crate) fn note_activity(&self, now: Timestamp) {
@@ -229,29 +232,29 @@ impl Client {
 
     pub(crate) fn note_command(&self, name: &'static str, db: Db) {
         self.counters.db.set(db.number().into());
-        self.described().last_command = name;
+        self.info().last_command = name;
     }
 
-    /// So many bytes were read from it at once.
+    /// Counts one read of `bytes` from the socket.
     #[inline]
     pub(crate) fn note_read(&self, bytes: usize) {
         self.counters.input_bytes.add(bytes);
         self.counters.reads.add(1);
     }
 
-    /// The bytes of messages that it has not taken yet.
+    /// The size of the queued messages.
     pub(crate) fn waiting_bytes(&self) -> usize {
         let pushes = lock(&self.pushes);
         pushes.bytes.len()
     }
 
-    /// None without MULTI.
+    /// Records the number of queued commands; `None` outside a transaction.
     pub(crate) fn note_queued(&self, commands: Option<usize>) {
         let queued = commands.map_or(-1, |queued| queued as i64);
         self.queued.store(queued, Ordering::Relaxed);
     }
 
-    /// -1 without MULTI.
+    /// The number of queued commands; -1 outside a transaction.
     pub(crate) fn queued(&self) -> i64 {
         self.queued.load(Ordering::Relaxed)
     }
@@ -266,14 +269,15 @@ impl Client {
 
     /// `RESET`, which keeps what describes the client's library.
     pub(crate) fn reset(&self) {
-        let mut described = self.described();
-        described.name.clear();
-        (described.no_evict, described.no_touch) = (false, false);
+        let mut info = self.info();
+        info.name.clear();
+        (info.no_evict, info.no_touch) = (false, false);
     }
 
-    /// Has a message sent to it, in the form of its protocol; at most so many bytes wait, unless its class has a limit.
+    /// Queues a message, which `frame` encodes for RESP3 (`true`) or RESP2. Kills the client if its queue would exceed the limit of its
+    /// class, or `limit_bytes` if the class has none.
     pub(crate) fn push<'f>(&self, frame: impl FnOnce(bool) -> &'f [u8], limit_bytes: usize) {
-        let frame = frame(self.described().resp3);
+        let frame = frame(self.info().resp3);
         let memory = &self.account.memory;
         let limit_bytes = match self.flags.monitoring.get() {
             _ if self.flags.on_sentinel_port.get() => limit_bytes,
@@ -320,7 +324,7 @@ impl Client {
         self.account.record(Buffer::Pushes, 0);
     }
 
-    /// Moves the messages that wait to the end of `out`.
+    /// Moves the queued messages to the end of `out`.
     pub(crate) fn take_pushes(&self, out: &mut Vec<u8>) {
         let mut pushes = lock(&self.pushes);
         if out.is_empty() {
@@ -331,19 +335,20 @@ impl Client {
         self.account.record(Buffer::Pushes, 0);
     }
 
-    /// Resolves [`Client::pushed`] again, for messages that were not taken.
+    /// Makes [`Client::pushed`] resolve again, for a caller that was woken by it but has left the messages in the queue.
     pub(crate) fn keep_pushes(&self) {
         self.pushed.notify_one();
     }
 
-    /// Resolves [`Client::pushed`] without a message.
+    /// If the client found this node by Sentinel discovery, makes [`Client::pushed`] resolve without a message. Its connection then wakes
+    /// up and notices that the node is cut off from the cluster.
     pub(crate) fn wake_if_referred(&self) {
         if self.flags.referred.get() {
             self.pushed.notify_one();
         }
     }
 
-    /// Resolves when messages wait.
+    /// Resolves when messages are queued.
     pub(crate) fn pushed(&self) -> Notified<'_> {
         self.pushed.notified()
     }
@@ -354,27 +359,28 @@ impl Client {
         }
     }
 
-    /// To how many channels, patterns and shard channels it listens.
+    /// The number of subscribed channels, patterns and shard channels.
     pub(crate) fn subscriptions(&self) -> [u32; 3] {
         self.subscriptions
             .each_ref()
             .map(|count| count.load(Ordering::Relaxed))
     }
 
-    /// Starts a blocking command. The client can be unblocked from now on, and is reported as blocked from [`Client::wait_over`] on.
+    /// Starts a blocking command. The client can be unblocked from now on, but is reported as blocked only once [`Client::wait_over`] runs.
     pub(crate) fn block(&self) -> Blocked<'_> {
         self.waiting
             .store(Waiting::Starting as u8, Ordering::Relaxed);
         Blocked(self)
     }
 
-    /// It begins to wait for the end of a pause.
+    /// Marks the client as waiting for the end of a pause.
     pub(crate) fn pause(&self) -> Blocked<'_> {
         self.waiting.store(Waiting::Paused as u8, Ordering::Relaxed);
         Blocked(self)
     }
 
-    /// Whether `INFO` and `CLIENT LIST` report it as blocked. Its command is queued by then, on this node at least.
+    /// Whether `INFO` and `CLIENT LIST` report the client as blocked. If so, its command is already queued on this node, though it may not
+    /// have reached the leader yet.
     pub(crate) fn is_blocked(&self) -> bool {
         let waiting = self.waiting.load(Ordering::Relaxed);
         waiting != Waiting::No as u8 && waiting != Waiting::Starting as u8
@@ -384,13 +390,14 @@ impl Client {
         self.waiting.load(Ordering::Relaxed) != Waiting::No as u8
     }
 
-    /// Ends its waiting for a key; false if it does not wait.
+    /// Unblocks the client. Returns false if it is not blocked.
     pub(crate) fn unblock(&self, with_error: bool) -> bool {
         let ends = match with_error {
             true => Waiting::EndsWithError,
-            false => Waiting::EndsInTime,
+            false => Waiting::EndsWithTimeout,
         };
-        // In this order, because the client's own thread goes from the first state to the second.
+        // Try `Starting` before `Yes`. The client's own thread may change `Starting` to `Yes` at any time, and in the other order both
+        // attempts could miss.
         let changed =
             self.change_waiting(Waiting::Starting, ends) || self.change_waiting(Waiting::Yes, ends);
         if changed {
@@ -405,20 +412,20 @@ impl Client {
         changed.is_ok()
     }
 
-    /// Resolves when it was unblocked; whether it is to be told.
+    /// Resolves when the client is unblocked. Returns whether it gets an error.
     async fn unblocked(&self) -> bool {
         loop {
             self.unblocked.notified().await;
-            // What was meant for an earlier wait may have come too late for that.
+            // The notification may be a late one for an earlier wait.
             match self.waiting.load(Ordering::Relaxed) {
-                ends if ends == Waiting::EndsInTime as u8 => return false,
+                ends if ends == Waiting::EndsWithTimeout as u8 => return false,
                 ends if ends == Waiting::EndsWithError as u8 => return true,
                 _ => {}
             }
         }
     }
 
-    /// Resolves when the client is to wait no longer, with its reply.
+    /// Resolves at the timeout or when the client is unblocked, with the reply for that case.
     pub(crate) async fn wait_over(&self, timeout: Option<Duration>) -> Reply<'static> {
         self.change_waiting(Waiting::Starting, Waiting::Yes);
         let with_error = match timeout {
@@ -433,7 +440,8 @@ impl Client {
         }
     }
 
-    /// Ends the connection as soon as it has nothing to wait for but its socket. A write in flight still gets its reply.
+    /// Ends the connection the next time that it would wait for its socket, and cancels a blocked command. A write in flight still gets its
+    /// reply first.
     pub(crate) fn kill(&self) {
         self.flags.killed.set(true);
         self.kill.notify_one();
@@ -445,10 +453,10 @@ impl Client {
     }
 }
 
-/// All clients of the node, by id; an id is not used again while the node runs.
+/// All clients of the node, by id. Ids are not reused while the node runs.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    /// What all ids here have in common, so that clients of other nodes have others.
+    /// The high bits of this node's client ids, which distinguish them from those of other nodes.
     of_node: u64,
     connected: Mutex<BTreeMap<u64, Arc<Client>>>,
     last_id: AtomicU64,
@@ -457,7 +465,7 @@ pub(crate) struct Clients {
     pub(crate) memory: Arc<ClientMemory>,
 }
 
-/// An id is some bits of the node's and a count. They fit into 53 bits, as numbers of many programs do.
+/// A client id consists of bits of the node id and a counter. It fits into 53 bits, because many clients store numbers as doubles.
 const NODE_BITS: u64 = 0xf_ffff;
 const COUNT_BITS: u32 = 32;
 
@@ -474,7 +482,7 @@ impl Clients {
         })
     }
 
-    /// Those of that node.
+    /// An empty table, whose client ids derive from `node`.
     pub(crate) fn of(node: NodeId) -> Clients {
         let of_node = (node.0 & NODE_BITS) << COUNT_BITS;
         Clients {
@@ -484,13 +492,13 @@ impl Clients {
         }
     }
 
-    /// Whether a client of that id would be one of another node.
+    /// Whether the id belongs to a client of another node.
     pub(crate) fn is_elsewhere(&self, id: u64) -> bool {
-        // A node that has had more than four billion clients counts on into the bits of others.
+        // After four billion clients, the counter overflows into the node bits.
         id >> COUNT_BITS != self.of_node >> COUNT_BITS && !self.has(id)
     }
 
-    /// Adds a client, unless `most` are there already.
+    /// Adds a client, unless `most` are connected already.
     pub(crate) fn add(
         &self,
         address: SocketAddr,
@@ -515,9 +523,9 @@ impl Clients {
             flags: Flags::default(),
             queued: AtomicI64::new(-1),
             redirect: AtomicI64::new(-1),
-            described: Mutex::new(Described {
+            info: Mutex::new(ClientInfo {
                 user: DEFAULT.to_owned(),
-                ..Described::default()
+                ..ClientInfo::default()
             }),
             counters: Counters::default(),
             over_soft_limit: Counter::default(),
@@ -535,7 +543,7 @@ impl Clients {
         Some(client)
     }
 
-    /// Ends the connection, and shows it no more from now on.
+    /// Ends the connection, and removes it from `CLIENT LIST` at once.
     pub(crate) fn kill(&self, client: &Client) {
         self.remove(client.id);
         client.kill();
@@ -549,10 +557,10 @@ impl Clients {
         }
     }
 
-    /// Waits until there are none.
+    /// Waits until no client is connected.
     pub(crate) async fn emptied(&self) {
         loop {
-            // Registered before the look, so that no change between the two is missed.
+            // Registered before the check, so that no change between the two is missed.
             let emptied = self.emptied.notified();
             if self.len() == 0 {
                 return;
@@ -561,22 +569,22 @@ impl Clients {
         }
     }
 
-    /// Whether the client of that id is connected.
+    /// Whether the client with this id is connected.
     pub(crate) fn has(&self, id: u64) -> bool {
         lock(&self.connected).contains_key(&id)
     }
 
-    /// All that are connected, by id.
+    /// All connected clients, ordered by id.
     pub(crate) fn list(&self) -> Vec<Arc<Client>> {
         lock(&self.connected).values().cloned().collect()
     }
 
-    /// Those of that number, if it is connected.
+    /// The client with this id, if it is connected.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
         lock(&self.connected).get(&id).cloned()
     }
 
-    /// How many wait for a key, for replicas or for the end of a pause.
+    /// The number of clients that wait for a key, for replicas or for the end of a pause.
     pub(crate) fn blocked(&self) -> usize {
         let connected = lock(&self.connected);
         connected

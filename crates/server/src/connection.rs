@@ -1,4 +1,8 @@
-//! One client connection: with its [`outbox`], the only place that reads and writes its socket.
+//! One client connection: the only place that reads and writes its socket, apart from the core's [`outbox`], which sends the short replies
+//! of many connections with one system call.
+//!
+//! The connection's `Session` parses and dispatches the input, and returns a `Step`: the work, such as a wait, that the connection must do
+//! before it dispatches again. After a refused command, the session raises its *fence*, and refuses the rest of the pipeline too.
 
 pub(crate) mod acceptor;
 mod export;
@@ -29,24 +33,25 @@ use crate::stats::Stats;
 /// A connection that a core serves.
 pub(crate) struct Connection<S = Stream> {
     stream: S,
-    /// Decides which core serves it.
+    /// The connection's sequence number, from which `Placement::core_of` derives the core that serves it.
     number: usize,
     session: Session,
-    /// What was read and not yet taken; no memory while there is nothing.
+    /// Input that is not dispatched yet. An empty buffer holds no memory.
     input: Vec<u8>,
 }
 
-/// An input buffer with more room than this is made smaller when little is left in it.
+/// An input buffer with a larger capacity is shrunk when little is left in it.
 const INPUT_KEPT_BYTES: usize = 1 << 20;
 
-/// After so many bytes of commands it is the turn of others: a client that never stops sending must not keep them waiting.
-const TURN_BYTES: usize = 64 << 10;
+/// A connection yields after this many bytes of commands, so that a client that never stops sending cannot starve the others.
+const YIELD_BYTES: usize = 64 << 10;
 
-/// So much of the commands that wait for their replies is copied, if their input buffer cannot be kept instead.
-const TAKEN_KEPT_BYTES: usize = 64 << 10;
+/// The input of commands in flight is kept for the slow log. If their whole buffer cannot be kept, at most this many bytes are copied from
+/// it.
+const REQUEST_COPY_BYTES: usize = 64 << 10;
 
 /// A killed client that reads nothing for this long loses its last replies.
-const LAST_REPLIES: Duration = Duration::from_secs(1);
+const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(1);
 
 const KILLED: &str = "closed by the server";
 const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discovery";
@@ -55,7 +60,7 @@ const CUT_OFF: &str = "the node is cut off, and its client uses Sentinel discove
 pub(crate) type Moving = Connection<Detached>;
 
 impl Moving {
-    /// Belongs to the calling thread's core from now on, which counts with `stats`.
+    /// Attaches the connection to the calling thread's core, whose counters are `stats`.
     fn arrive(mut self, stats: Arc<Stats>) -> io::Result<Connection> {
         self.session.calls.stats = stats;
         Ok(Connection {
@@ -80,15 +85,15 @@ impl From<io::Error> for End {
     }
 }
 
-/// How a connection goes on after a step.
+/// The next action of a connection after a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Next {
-    /// It sends its replies, and reads.
+    /// Send the replies, then read.
     Read,
-    /// It takes further commands from the input that it has.
-    Take,
-    /// The same, after sending the replies that it has waited for.
-    SendAndTake,
+    /// Dispatch more commands from the buffered input.
+    Dispatch,
+    /// Send the replies, because the step has waited long for them, and then dispatch more commands.
+    SendAndDispatch,
 }
 
 impl Connection {
@@ -101,7 +106,7 @@ impl Connection {
         }
     }
 
-    /// Serves it until either side ends it, or until it is to move to another core.
+    /// Serves the connection until either side closes it. Returns it if it must move to another core.
     async fn serve(self, server: &CoreServer, outbox: &Outbox) -> Option<Moving> {
         let Connection {
             stream,
@@ -117,10 +122,9 @@ impl Connection {
                 stream,
                 client: &client,
                 killed,
-                half_closed: None,
                 has_new_input: !input.is_empty(),
                 input,
-                taken: 0,
+                consumed_bytes: 0,
                 has_queued_write: false,
                 begins_pipeline: true,
                 number,
@@ -152,15 +156,15 @@ impl Connection {
     }
 }
 
-/// What there is to do for a connection.
-enum Filled {
-    /// More has come from the client.
+/// The event that ended a connection's wait for input.
+enum Wakeup {
+    /// Input has arrived.
     Input,
-    /// Messages wait for it.
+    /// Messages are queued for the client.
     Pushes,
-    /// The socket has not taken its queued replies.
+    /// The socket has not accepted all replies from the outbox.
     Unsent,
-    /// It has ended, or is to end.
+    /// The client has closed the connection, or was killed.
     End,
 }
 
@@ -170,33 +174,32 @@ struct Serving<'k, 'c, 's> {
     stream: Stream,
     client: &'c Client,
     killed: Pin<&'k mut Notified<'c>>,
-    /// See [`crate::clients::half_closed`].
-    half_closed: Option<Arc<u64>>,
-    /// What was read; the first `taken` bytes of it are done with.
+    /// The input buffer. Its first `consumed_bytes` are dispatched already.
     input: Vec<u8>,
-    taken: usize,
-    /// Whether the replies that the outbox has taken last answer a write.
+    consumed_bytes: usize,
+    /// Whether the replies last queued in the outbox answer a write.
     has_queued_write: bool,
     /// Whether all earlier commands were answered when those of the current step were read.
     begins_pipeline: bool,
-    /// Whether input that was read during a wait has yet to be parsed. [`Serving::fill`] does not wait then.
+    /// Whether input that was read during a wait has yet to be parsed. If so, [`Serving::read_input`] returns without waiting for more.
     has_new_input: bool,
     number: usize,
     server: &'s CoreServer,
 }
 
 impl Serving<'_, '_, '_> {
-    /// Reads, takes commands, waits for their replies and sends them, until the connection ends.
+    /// Reads and dispatches commands, awaits their replies and sends them, until the connection ends.
     async fn run(&mut self, session: &mut Session) -> Result<!, End> {
         let (server, output) = (self.server, &mut Vec::new());
         self.client.counters.thread.set(server.core.index());
-        let (mut next, mut turn_bytes) = (Next::Read, 0);
-        // From now on a kill wakes this task, so `fill` need only look at the flag.
+        let (mut next, mut bytes_since_yield) = (Next::Read, 0);
+        // Poll `killed` once to register this task's waker. From now on a kill wakes the task, so `read_input` only needs to check the
+        // `killed` flag.
         poll_fn(|context| Poll::Ready(self.killed.as_mut().poll(context).is_ready())).await;
         loop {
-            if turn_bytes >= TURN_BYTES {
-                // The runtime looks whether others have sent something before it comes back.
-                turn_bytes = 0;
+            if bytes_since_yield >= YIELD_BYTES {
+                // The runtime polls the other sockets before it resumes this task.
+                bytes_since_yield = 0;
                 tokio::task::yield_now().await;
             }
             self.begins_pipeline = next == Next::Read && !self.has_new_input;
@@ -205,23 +208,23 @@ impl Serving<'_, '_, '_> {
                     self.compact();
                     return Err(End::Moved);
                 }
-                next = match self.fill(session).await? {
-                    Filled::Input if self.sender.is_settled() => {
+                next = match self.read_input(session).await? {
+                    Wakeup::Input if self.sender.is_settled() => {
                         session.note_activity();
-                        Next::Take
+                        Next::Dispatch
                     }
-                    filled => self.attend(filled, session, output).await?,
+                    wakeup => self.handle_wakeup(wakeup, session, output).await?,
                 };
             }
             if output.capacity() == 0 {
                 *output = server.buffers.take();
             }
-            let (rest, mut consumed) = (&self.input[self.taken..], 0);
+            let (rest, mut consumed) = (&self.input[self.consumed_bytes..], 0);
             let step = match self.begins_pipeline && server.core.store().has_other_members() {
-                true => session.take_early(rest, &mut consumed, output, server),
-                false => session.take_commands(rest, &mut consumed, output, server),
+                true => session.dispatch_with_early_reads(rest, &mut consumed, output, server),
+                false => session.dispatch(rest, &mut consumed, output, server),
             };
-            (turn_bytes, self.has_new_input) = (turn_bytes + consumed, false);
+            (bytes_since_yield, self.has_new_input) = (bytes_since_yield + consumed, false);
             let refusal = match session.is_held(&step) {
                 true => Box::pin(self.await_login(session)).await,
                 false => None,
@@ -253,10 +256,10 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Sends queued replies and messages that have kept [`Serving::fill`] from waiting.
-    async fn attend(
+    /// Sends the unsent replies or queued messages that ended [`Serving::read_input`].
+    async fn handle_wakeup(
         &mut self,
-        filled: Filled,
+        wakeup: Wakeup,
         session: &Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
@@ -264,40 +267,42 @@ impl Serving<'_, '_, '_> {
         if !self.sender.is_settled() {
             next = Box::pin(self.settle(session)).await?;
         }
-        match filled {
-            Filled::Unsent => Ok(next),
-            Filled::Input => {
+        match wakeup {
+            Wakeup::Unsent => Ok(next),
+            Wakeup::Input => {
                 session.note_activity();
-                Ok(Next::Take)
+                Ok(Next::Dispatch)
             }
-            Filled::Pushes => {
+            Wakeup::Pushes => {
                 self.client.take_pushes(output);
                 match self.has_new_input {
                     true => self.try_flush(output).await?,
                     false => self.flush_reading(output, 0).await?,
                 }
                 if output.capacity() > KEPT_BYTES {
-                    // It goes back to where messages wait, and a burst is seldom followed by another.
+                    // Free the large buffer. The next `take_pushes` would swap it in as the client's message queue, where it would stay
+                    // allocated, and a burst is seldom followed by another.
                     *output = Vec::new();
                 }
                 Ok(if session.must_rediscover() {
-                    Next::Take
+                    Next::Dispatch
                 } else {
                     next
                 })
             }
-            Filled::End => Err(End::Closed("closed by the client or the server")),
+            Wakeup::End => Err(End::Closed("closed by the client or the server")),
         }
     }
 
-    /// Replies that took no wait are kept for those of the commands behind them, so that all go out in one write, up to a bound.
+    /// Sends the replies in `output`. If more buffered commands are to be dispatched at once and `output` is still small (below
+    /// `Session::flush_at`), sends nothing yet, so that the replies of all these commands go out in one write.
     async fn send_replies(
         &mut self,
         mut next: Next,
         session: &Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
-        if next == Next::Take && output.len() < session.flush_at() {
+        if next == Next::Dispatch && output.len() < session.flush_at() {
             return Ok(next);
         }
         let (unread, read_ahead) = (self.unread(), self.read_ahead(session));
@@ -305,8 +310,10 @@ impl Serving<'_, '_, '_> {
             match self.send_reading(output, read_ahead).await {
                 Ok(true) => {}
                 Ok(false) => return Err(End::Closed(KILLED)),
-                // A client may send a pipeline and close without reading. What has arrived of it still runs.
-                Err(_) if next == Next::SendAndTake || self.has_new_input => next = Next::Take,
+                // A client may send a pipeline and close without reading. The commands that have arrived still run.
+                Err(_) if next == Next::SendAndDispatch || self.has_new_input => {
+                    next = Next::Dispatch;
+                }
                 Err(error) => return Err(End::Lost(error)),
             }
         }
@@ -316,19 +323,20 @@ impl Serving<'_, '_, '_> {
         self.client.account.set_awaits_write(false);
         self.server.buffers.give(std::mem::take(output));
         Ok(if self.unread() > unread {
-            Next::Take
+            Next::Dispatch
         } else {
             next
         })
     }
 
-    /// The bytes of the input that are not taken yet.
+    /// The bytes of input that are not dispatched yet.
     #[inline]
     fn unread(&self) -> usize {
-        self.input.len() - self.taken
+        self.input.len() - self.consumed_bytes
     }
 
-    /// Sends the output before a wait, and clears it. The client may still be sending its pipeline.
+    /// Sends the output before a wait, and clears it. Input is buffered meanwhile, because the client may not read until it has sent its
+    /// whole pipeline.
     async fn flush(&mut self, session: &Session, output: &mut Vec<u8>) -> Result<(), End> {
         self.flush_reading(output, self.read_ahead(session)).await
     }
@@ -341,7 +349,8 @@ impl Serving<'_, '_, '_> {
         Ok(())
     }
 
-    /// Sends the output before commands that run even if their client has closed without reading.
+    /// Sends the output, but ignores a broken socket. It is for commands that must run even if their client has closed the connection
+    /// without reading.
     async fn try_flush(&mut self, output: &mut Vec<u8>) -> Result<(), End> {
         match self.flush_reading(output, 0).await {
             Err(End::Lost(_)) => Ok(()),
@@ -349,7 +358,7 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Leaves the replies to the core's outbox, if that takes them.
+    /// Hands the replies to the core's outbox. Returns false if the connection must send them itself.
     #[inline(always)]
     fn queue(&mut self, output: &mut Vec<u8>) -> bool {
         let size = output.len();
@@ -367,7 +376,7 @@ impl Serving<'_, '_, '_> {
         is_queued
     }
 
-    /// Sends what is left of the queued replies.
+    /// Sends the rest of the replies that were queued in the outbox.
     async fn settle(&mut self, session: &Session) -> Result<Next, End> {
         self.client.account.set_awaits_write(self.has_queued_write);
         let (unsent, unread) = (self.sender.settle(), self.unread());
@@ -375,13 +384,13 @@ impl Serving<'_, '_, '_> {
             unsent.is_empty() || self.write_all(&unsent, self.read_ahead(session)).await?;
         self.client.account.set_awaits_write(false);
         match is_open {
-            true if self.unread() > unread => Ok(Next::Take),
+            true if self.unread() > unread => Ok(Next::Dispatch),
             true => Ok(Next::Read),
             false => Err(End::Closed(KILLED)),
         }
     }
 
-    /// See [`Serving::send_reading`].
+    /// The limit of input that [`Serving::send_reading`] may buffer: none before authentication.
     fn read_ahead(&self, session: &Session) -> usize {
         match session.state.access.is_authenticated() {
             true => self.server.shared.config.query_limit_bytes,
@@ -389,7 +398,8 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Sends the last replies to a client that may still be sending. It would resend the commands whose replies it missed.
+    /// Sends the last replies and closes the connection. Input is drained first, because closing a socket with unread input resets it. The
+    /// client could then miss replies, and would resend commands that have already run.
     async fn close_after(&mut self, output: &[u8], why: &'static str) -> End {
         match self.send(output).await {
             Ok(true) => self.stream.close(),
@@ -400,7 +410,9 @@ impl Serving<'_, '_, '_> {
         End::Closed(why)
     }
 
-    /// Holds replies back until the refused pipeline has ended, or more of it has arrived.
+    /// Holds the replies back while the fence is raised, so that the rest of the refused pipeline can arrive and be refused too. Returns
+    /// `Next::Dispatch` if more input arrives, and `Next::Read` once the client has been silent long enough for the pipeline to count as
+    /// ended. Closes the connection instead if the client must repeat Sentinel discovery, or never pauses.
     async fn hold(&mut self, session: &mut Session, output: &mut Vec<u8>) -> Result<Next, End> {
         let is_leaving = session.must_rediscover();
         if is_leaving {
@@ -414,20 +426,20 @@ impl Serving<'_, '_, '_> {
                 Hold::Release => return Ok(Next::Read),
                 Hold::Close => break,
             };
-            let filled = tokio::time::timeout(time, self.fill(session)).await;
-            match filled.ok().transpose()? {
-                Some(Filled::Input) => return Ok(Next::Take),
-                Some(Filled::Pushes) => self.client.take_pushes(output),
-                Some(Filled::End) => break,
+            let wakeup = tokio::time::timeout(time, self.read_input(session)).await;
+            match wakeup.ok().transpose()? {
+                Some(Wakeup::Input) => return Ok(Next::Dispatch),
+                Some(Wakeup::Pushes) => self.client.take_pushes(output),
+                Some(Wakeup::End) => break,
                 None if hold == Hold::For(time) => session.state.fence.lower(),
-                Some(Filled::Unsent) | None => {}
+                Some(Wakeup::Unsent) | None => {}
             }
         }
         Err(self.close_after(output, "its pipeline was refused").await)
     }
 
-    /// Reads once, at least one byte, unless messages wait for the client before that, or it [has input](Serving::has_new_input).
-    async fn fill(&mut self, session: &Session) -> io::Result<Filled> {
+    /// Waits for input and reads it. Returns early if messages are queued, or [input is buffered](Serving::has_new_input) already.
+    async fn read_input(&mut self, session: &Session) -> io::Result<Wakeup> {
         self.compact();
         self.client.account.hold(Buffer::Input, self.input.len());
         let needed = session.needed();
@@ -443,34 +455,34 @@ impl Serving<'_, '_, '_> {
         } = self;
         loop {
             let mut pushed = pin!(gets_pushes.then(|| client.pushed()));
-            let filled = poll_fn(|context| {
+            let wakeup = poll_fn(|context| {
                 if client.flags.killed.get() {
-                    return Poll::Ready(Ok(Filled::End));
+                    return Poll::Ready(Ok(Wakeup::End));
                 }
                 if sender.has_unsent() {
-                    return Poll::Ready(Ok(Filled::Unsent));
+                    return Poll::Ready(Ok(Wakeup::Unsent));
                 }
                 if let Some(pushed) = pushed.as_mut().as_pin_mut()
                     && pushed.poll(context).is_ready()
                 {
-                    return Poll::Ready(Ok(Filled::Pushes));
+                    return Poll::Ready(Ok(Wakeup::Pushes));
                 }
                 if has_new_input {
-                    return Poll::Ready(Ok(Filled::Input));
+                    return Poll::Ready(Ok(Wakeup::Input));
                 }
                 let readable = stream.poll_read_ready(context);
-                readable.map_ok(|()| Filled::Input)
+                readable.map_ok(|()| Wakeup::Input)
             });
-            match filled.await? {
-                Filled::Input if has_new_input => {
-                    // What has arrived since joins the same batch. If the stream has ended or is broken, the next read says so.
+            match wakeup.await? {
+                Wakeup::Input if has_new_input => {
+                    // Input that has arrived since joins the same batch. The next read reports a closed or broken stream.
                     drop(Box::pin(self.read_arrived()).await);
-                    return Ok(Filled::Input);
+                    return Ok(Wakeup::Input);
                 }
-                Filled::Input => {}
+                Wakeup::Input => {}
                 other => return Ok(other),
             }
-            // Only now: an idle connection holds no buffer.
+            // Allocated only now, so that an idle connection holds no buffer.
             if input.capacity() == 0 {
                 *input = server.buffers.take();
             }
@@ -479,11 +491,11 @@ impl Serving<'_, '_, '_> {
             }
             let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
             if let Some(mut bytes) = read.await? {
-                // Commands that are read together are committed together, as many as a buffer holds that is kept.
+                // Commands that are read together are committed together, so read on, up to the size of a pooled buffer.
                 while bytes > 0 && input.len() == input.capacity() && input.capacity() < KEPT_BYTES
                 {
                     input.reserve(input.capacity());
-                    // If it has ended or is broken, the next read says so.
+                    // The next read reports a closed or broken stream.
                     match stream.try_read_buf(input) {
                         Ok(0) | Err(_) => break,
                         Ok(more) => bytes += more,
@@ -494,64 +506,67 @@ impl Serving<'_, '_, '_> {
                 self.client.note_read(bytes);
                 self.client.account.hold(Buffer::Input, input.len());
                 return Ok(if bytes > 0 {
-                    Filled::Input
+                    Wakeup::Input
                 } else {
-                    Filled::End
+                    Wakeup::End
                 });
             }
-            // Nothing has come after all.
+            // The wake-up was spurious.
             if input.is_empty() {
                 server.buffers.give(std::mem::take(input));
             }
         }
     }
 
-    /// So many more bytes of the input are done with. Gives them, from some place on, for the time until the commands in
-    /// them are answered; of very many, only the first.
-    fn take_taken(&mut self, bytes: usize) -> (Vec<u8>, usize) {
-        let from = self.taken;
+    /// Consumes `bytes` of input, and returns a buffer that holds them, with their offset in it. The caller keeps the buffer until the
+    /// commands are answered. It is the input buffer itself if that is small and holds nothing more; otherwise it is a copy of at most the
+    /// first [`REQUEST_COPY_BYTES`].
+    fn take_request(&mut self, bytes: usize) -> (Vec<u8>, usize) {
+        let from = self.consumed_bytes;
         if from + bytes == self.input.len() && self.input.capacity() <= KEPT_BYTES {
-            self.taken = 0;
+            self.consumed_bytes = 0;
             return (std::mem::take(&mut self.input), from);
         }
         let mut kept = self.server.buffers.take();
-        kept.extend_from_slice(&self.input[from..][..bytes.min(TAKEN_KEPT_BYTES)]);
+        kept.extend_from_slice(&self.input[from..][..bytes.min(REQUEST_COPY_BYTES)]);
         self.consume(bytes);
         (kept, 0)
     }
 
-    /// So many more bytes of the input are done with.
+    /// Marks `bytes` more of the input as dispatched.
     #[inline(always)]
     fn consume(&mut self, bytes: usize) {
-        self.taken += bytes;
-        if self.taken == self.input.len() {
-            self.taken = 0;
+        self.consumed_bytes += bytes;
+        if self.consumed_bytes == self.input.len() {
+            self.consumed_bytes = 0;
             self.server.buffers.give(std::mem::take(&mut self.input));
-        } else if self.taken > INPUT_KEPT_BYTES.max(4 * (self.input.len() - self.taken)) {
-            // A large command is not kept for the sake of the few bytes behind it.
+        } else if self.consumed_bytes
+            > INPUT_KEPT_BYTES.max(4 * (self.input.len() - self.consumed_bytes))
+        {
+            // Do not keep a large command in memory for the few bytes after it.
             self.compact();
         }
     }
 
-    /// Moves what is not done with to the front of the input, once it can be added to.
+    /// Moves the undispatched input to the front of the buffer, before more is appended.
     #[inline]
     fn compact(&mut self) {
-        if self.taken > 0 {
-            self.input.drain(..self.taken);
-            self.taken = 0;
+        if self.consumed_bytes > 0 {
+            self.input.drain(..self.consumed_bytes);
+            self.consumed_bytes = 0;
             if self.input.capacity() > INPUT_KEPT_BYTES.max(4 * self.input.len()) {
                 self.input.shrink_to(INPUT_KEPT_BYTES);
             }
         }
     }
 
-    /// Writes all of it. `false` when the connection is to end.
+    /// Writes all of `bytes`. Returns false if the client was killed first.
     async fn send(&mut self, bytes: &[u8]) -> io::Result<bool> {
         self.send_reading(bytes, 0).await
     }
 
     /// As [`Serving::send`], but buffers up to `read_ahead` bytes of input while the socket is full. Many clients send a whole
-    /// pipeline before they read, and both sides would wait for ever.
+    /// pipeline before they read, and both sides would wait forever.
     fn send_reading(
         &mut self,
         bytes: &[u8],
@@ -567,21 +582,24 @@ impl Serving<'_, '_, '_> {
         self.client.counters.output_bytes.add(bytes);
     }
 
-    /// Whether it was killed while replies to its writes were unsent.
+    /// Whether the client was killed while replies to its writes were unsent.
     #[inline]
     fn is_owed_last_replies(&self) -> bool {
         let Client { flags, account, .. } = self.client;
         flags.killed.get() && account.awaits_write() && !flags.evicted.get()
     }
 
-    /// Whether it is owed such replies, and has made room for more of them in time.
+    /// Whether `is_owed_last_replies` holds, and the socket becomes writable within `LAST_REPLIES_TIMEOUT`.
     async fn takes_last_replies(&mut self) -> bool {
         let is_owed = self.is_owed_last_replies();
         let writable = poll_fn(|context| self.stream.poll_write_ready(context));
-        is_owed && tokio::time::timeout(LAST_REPLIES, writable).await.is_ok()
+        is_owed
+            && tokio::time::timeout(LAST_REPLIES_TIMEOUT, writable)
+                .await
+                .is_ok()
     }
 
-    /// As [`Serving::send_reading`], for bytes that are counted already.
+    /// As [`Serving::send_reading`], but does not add the bytes to the output statistics, which already include them.
     async fn write_all(&mut self, mut bytes: &[u8], mut read_ahead: usize) -> io::Result<bool> {
         let size = bytes.len();
         loop {
@@ -596,14 +614,14 @@ impl Serving<'_, '_, '_> {
                     // A client that is slow to read is not idle.
                     self.client.note_activity(self.server.shared.now());
                     self.client.account.hold(Buffer::Output, size);
-                    if self.taken > self.input.len() / 2 {
+                    if self.consumed_bytes > self.input.len() / 2 {
                         self.compact();
                     }
                     let Serving {
                         stream,
                         killed,
                         input,
-                        taken,
+                        consumed_bytes,
                         server,
                         client,
                         ..
@@ -612,7 +630,7 @@ impl Serving<'_, '_, '_> {
                         if killed.as_mut().poll(context).is_ready() {
                             return Poll::Ready(Ok(false));
                         }
-                        while input.len() - *taken < read_ahead
+                        while input.len() - *consumed_bytes < read_ahead
                             && stream.poll_read_ready(context)?.is_ready()
                         {
                             match stream.read_now(context, input)? {
@@ -630,7 +648,7 @@ impl Serving<'_, '_, '_> {
                     if !writable.await? && !Box::pin(self.takes_last_replies()).await {
                         return Ok(false);
                     }
-                    // Who takes long to read is not idle.
+                    // A client that is slow to read is not idle.
                     self.client.note_activity(self.server.shared.now());
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

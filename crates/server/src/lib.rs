@@ -1,12 +1,12 @@
 //! The Redis side of a node: its listener, its connections and their sessions.
 //!
 //! Life of a request, on one core and its thread:
-//! 1. `connection` reads what the socket has into a buffer.
+//! 1. `connection` reads the socket into a buffer.
 //! 2. `session` parses the commands, runs those of the connection itself and passes the others to the [`coordinator`].
 //! 3. The connection waits for the batch that this produced, if there is one.
 //! 4. All replies go out in one write.
 //!
-//! It reaches the store through `coordinator` and `runtime` alone: no log, no Raft, no peer messages.
+//! This crate reaches the store through `coordinator` and `runtime` alone: no log, no Raft, no peer messages.
 //!
 //! The modules are layers, from the top down. Each may import only those below it; `cargo xtask tidy` reads this table.
 //!
@@ -20,15 +20,13 @@
 //! | `access` | `ACL LOG`, the audit log, revocation |
 //! | `messaging` | Pub/Sub, keyspace events, tracking, `MONITOR` |
 //! | `stats` | counters, latencies, the slow log |
-//! | `clients` | what any thread may know of a client, and do to it |
+//! | `clients` | the state of each client that all threads share |
 //! | `settings` | the cluster's settings |
-//! | `format1` | refusals while the cluster uses an old format |
 //! | `node` | the facts that the node's owner supplies |
 
 mod access;
 mod clients;
 mod connection;
-mod format1;
 mod messaging;
 mod node;
 mod ports;
@@ -39,7 +37,6 @@ mod shared;
 mod stats;
 
 pub use access::audit::{CHANGES_FIELD as AUDIT_CHANGES_FIELD, TARGET as AUDIT_TARGET};
-pub use commands::redis_version;
 pub use coordinator::acl::Password;
 pub use coordinator::sentinel::Endpoints;
 pub use node::{AdminAnswer, ClusterFacts, Links, NodeFacts, PeerFacts, SentinelFacts};
@@ -47,9 +44,10 @@ pub use ports::open_files::{allow_clients, reserve_files};
 pub use ports::port::Port;
 pub use server::Server;
 pub use server::listener::{Arrivals, Listener, Loader, serve, start_turns};
-pub use server::local::{CallError, CallLimits, Credentials, LocalClient};
+pub use server::local::{CallError, CallLimits, Credentials, LocalClient, LocalLogin};
 pub use server::statistics::{Load, Statistics};
 pub use session::export::StatesFile;
+pub use session::handlers::REDIS_VERSION;
 pub use settings::initial::{ClusterSetting, InitialSettings};
 pub use settings::node_passwords::password_warning;
 pub use settings::protection_warnings;

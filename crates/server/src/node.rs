@@ -1,4 +1,4 @@
-//! The node that this front end runs on, as its owner describes it.
+//! Facts and callbacks that the binary supplies about the node on which this front end runs.
 
 pub(crate) mod loading;
 
@@ -10,7 +10,7 @@ use base::{ClusterId, NodeId, Timestamp};
 use coordinator::sentinel::Endpoints;
 use runtime::AdminCommand;
 
-/// What `INFO` reports about the node and its peers.
+/// The node's identity, addresses and files, for `INFO` and `CONFIG GET`.
 #[derive(Clone, Debug)]
 pub struct NodeFacts {
     /// Piccolo's version.
@@ -25,7 +25,7 @@ pub struct NodeFacts {
     pub peer_address: String,
     /// Where clients connect.
     pub redis_address: SocketAddr,
-    /// For Sentinel discovery.
+    /// The master name and the addresses that this node gives to Sentinel clients.
     pub sentinel: SentinelFacts,
     /// The TLS port. It equals `redis_address` if plaintext is off.
     pub tls_address: Option<SocketAddr>,
@@ -41,25 +41,25 @@ pub struct NodeFacts {
     pub started: Timestamp,
 }
 
-/// What `INFO` reports about one peer.
+/// The state of one peer, for `INFO`.
 #[derive(Clone, Debug)]
 pub struct PeerFacts {
-    /// Its name.
+    /// The peer's node name.
     pub name: String,
-    /// Where it is dialled.
+    /// The address at which this node dials the peer.
     pub address: String,
-    /// A word: `alive`, `lost`...
+    /// The state as one word, such as `alive` or `lost`.
     pub state: String,
-    /// Whether it can be talked to.
+    /// Whether the peer is reachable.
     pub alive: bool,
     /// The round trip in microseconds, once known.
     pub rtt_micros: Option<u64>,
 }
 
-/// What `INFO` and `WAIT` report about the cluster.
+/// The state of the cluster, for `INFO`, `WAIT` and readiness checks.
 #[derive(Clone, Debug)]
 pub struct ClusterFacts {
-    /// Which it is, once the node belongs to one.
+    /// The cluster's id, once the node belongs to one.
     pub cluster_id: Option<ClusterId>,
     /// A word: `forming`, `ok`, `degraded` (a replica is missing, or a disk is full) or `no_quorum`.
     pub state: &'static str,
@@ -71,20 +71,20 @@ pub struct ClusterFacts {
     pub is_stopping: bool,
     /// Whether this node should get traffic, or why not.
     pub readiness: Result<(), &'static str>,
-    /// Whether it would be ready but for shards without a quorum, and there are others.
+    /// Whether the node is ready except for shards without a quorum, and some shards have one.
     pub can_serve: bool,
 }
 
 /// The result of an admin request: JSON, or a refusal that starts with a word in capitals, such as `ERR`.
 pub type AdminAnswer = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
 
-/// The ways from sessions to what the node's owner knows and does.
+/// Callbacks from sessions into the binary that runs the node.
 pub struct Links {
     /// Returns the current peers.
     pub peers: Box<dyn Fn() -> Vec<PeerFacts> + Send + Sync>,
     /// Returns the state of the cluster.
     pub cluster: Box<dyn Fn() -> ClusterFacts + Send + Sync>,
-    /// Does what `PICCOLO` asks for.
+    /// Executes a `PICCOLO` admin request.
     pub admin: Box<dyn Fn(AdminCommand) -> AdminAnswer + Send + Sync>,
 }
 
@@ -95,6 +95,7 @@ pub struct SentinelFacts {
     pub name: String,
     /// The advertised addresses.
     pub endpoints: Endpoints,
-    /// See [`coordinator::sentinel::Referrals::new`].
+    /// Whether clients reach the node through NAT. Nodes may then see different addresses for one client, so the record of the hosts that
+    /// Sentinel lookups have sent to this node treats all hosts as one.
     pub is_behind_nat: bool,
 }

@@ -1,4 +1,4 @@
-//! The Redis side of a node, as its owner and the other front ends see it, and the tasks that run it.
+//! The public handle of the Redis front end, for the binary and the other front ends, and the tasks that run it.
 
 pub(crate) mod listener;
 pub(crate) mod local;
@@ -14,7 +14,7 @@ use crate::node::{Links, NodeFacts};
 use crate::session::handlers::CATALOG;
 use crate::shared::{Config, Shared};
 
-/// The Redis side of a node.
+/// The Redis front end of a node.
 #[derive(Clone)]
 pub struct Server {
     shared: Arc<Shared>,
@@ -22,7 +22,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A server of the store.
+    /// Creates the front end for `store`, and registers its handler for messages from other nodes.
     pub fn new(config: Config, facts: NodeFacts, store: Arc<Store>, links: Links) -> Server {
         let shared = Shared::new(config, facts, store, links, &CATALOG);
         let answerer = Arc::downgrade(&shared);
@@ -47,12 +47,13 @@ impl Server {
         self.shared.loading.expect_import();
     }
 
-    /// Stops serving blocking pops, and gives their clients time for the commands that follow one.
+    /// The first step of a shutdown: stops serving blocking pops, and waits briefly so that a client that has just popped an element can
+    /// still send its next commands, for example to acknowledge a job.
     pub async fn drain(&self) {
         self.shared.clients.drain().await;
     }
 
-    /// Ends all connections as soon as they wait for nothing but their sockets.
+    /// Closes all connections. A write in flight still gets its reply.
     pub fn hang_up(&self) {
         for client in self.shared.clients.list() {
             client.kill();
@@ -67,18 +68,19 @@ impl Server {
     /// Whether this node has caught up and can serve.
     ///
     /// # Errors
-    /// Why not, without names or addresses.
+    /// The reason why it is not ready, without names or addresses.
     pub fn readiness(&self) -> Result<(), &'static str> {
         self.shared.readiness()
     }
 
-    /// As [`Server::readiness`], but it suffices that some shards have a quorum, and a shard may be busy.
+    /// As [`Server::readiness`], but it suffices that some shards have a quorum, and this node may lead a shard that is busy with a script.
     ///
     /// # Errors
-    /// The same.
+    /// The reason why the node is not available.
     pub fn availability(&self) -> Result<(), &'static str> {
         let (cluster, initial) = (self.shared.cluster(), &self.shared.config.initial_settings);
-        // Initial settings wait for all shards.
+        // Pending initial settings count only once the node is fully ready. They are not stored until every shard has a quorum, so before
+        // that they must not make the node unavailable.
         let is_storing = cluster.readiness.is_ok() && initial.is_pending();
         match cluster.can_serve && !is_storing && !self.shared.loading.is_on() {
             true => Ok(()),
@@ -94,17 +96,23 @@ impl Server {
         (self.shared.links.admin)(AdminCommand::Status).await.ok()
     }
 
+    /// The node's identity and addresses.
+    pub fn facts(&self) -> &NodeFacts {
+        &self.shared.facts
+    }
+
     /// Whether clients must authenticate.
     pub fn needs_password(&self) -> bool {
         self.shared.needs_password()
     }
 
-    /// See [`Users::node_passwords`](coordinator::acl::Users::node_passwords).
+    /// The passwords with which a new node may join the cluster: those of the administrators among the ACL users. `None` if it needs none.
     pub fn node_passwords(&self) -> Option<Vec<Password>> {
         self.shared.users.node_passwords()
     }
 
-    /// Waits until the initial settings are stored, or the first attempt has failed, and the node knows whether it inherits a password.
+    /// Waits until the cluster settings from this node's configuration are stored, or the first attempt has failed. A node without a
+    /// `redis.password` then also waits, for a bounded time, to learn whether it must require the password of the other nodes.
     pub async fn settings_initialized(&self) {
         self.shared.config.initial_settings.attempted().await;
         self.shared.password_survey.settle().await;

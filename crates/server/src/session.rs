@@ -1,25 +1,31 @@
-//! The RESP front end of one connection: parses commands, runs those of the connection, passes the others to the coordinator,
-//! and encodes the replies in order.
+//! The RESP front end of one connection: parses commands, runs *session commands* (such as `AUTH` or `CLIENT`) itself, passes *data
+//! commands* to the coordinator, and encodes the replies in order.
 //!
-//! A [`Session`] lasts as long as its connection, and a [`Taking`] for one round over the input. [`Replies`] decides what reaches the
-//! output, [`CallStats`] counts the calls, and [`Pending`] holds what they have left to others. [`handlers`] has the commands of the
-//! connection.
+//! A [`Session`] lasts as long as its connection. A [`Dispatcher`] lasts for one *round*: a pass over the buffered input, which ends with a
+//! [`Step`] for the connection to execute. [`Replies`] decides what reaches the output, [`CallStats`] counts the calls, and [`Pending`]
+//! holds the work left for a later step. [`handlers`] implements the session commands.
+//!
+//! Data commands that cannot be answered at once are collected in a *batch*, which is sent to the shards after the round. After a refused
+//! command, the session raises its *fence*, and refuses the rest of the pipeline too. The *budget of all clients* is `maxmemory-clients`.
 
 mod access;
-mod asked;
+mod blocking_tail;
+mod call_stats;
 mod cluster;
-mod counting;
-mod early;
+mod deferred;
+mod dispatch;
+mod early_reads;
 pub(crate) mod export;
 pub(crate) mod handlers;
-mod listening;
+mod observers;
 mod origin;
+mod pause;
+mod pending;
+mod pubsub;
 mod render;
 mod replies;
-mod returning;
 mod scripts;
-mod showing;
-mod taking;
+mod tracking;
 mod transaction;
 mod window;
 
@@ -28,9 +34,9 @@ use std::time::{Duration, Instant};
 
 use base::Clock;
 use base::spare::Spare;
-use commands::Reply;
 use coordinator::message::Message;
-use coordinator::{Batch, EarlyReads, Hold, Round, Taken, refusals};
+use coordinator::{Batch, EarlyReads, Hold, Taken, refusals};
+use engine::Reply;
 use keyspace::Lookups;
 use platform::Stopwatch;
 use resp::Parser;
@@ -45,55 +51,57 @@ use crate::messaging::tracking::Tracked;
 use crate::shared::{CoreServer, Shared};
 use crate::stats::Stats;
 
-pub(crate) use asked::Asked;
-use asked::Pending;
-use counting::CallStats;
+use call_stats::CallStats;
+pub(crate) use deferred::Deferred;
+use dispatch::{Dispatcher, Outcome};
 use handlers::SyncOptions;
 use origin::Origin;
+use pending::Pending;
 use render::{render, render_freeing};
-use replies::{Replies, Silence, Unwritten};
+use replies::{Replies, ReplyMode, Unwritten};
 use scripts::TrackedScripts;
-use taking::{Outcome, Taking};
 
-/// With this much to send, replies go out before further commands are taken.
+/// With this much output, replies are sent before more commands are dispatched.
 const FLUSH_BYTES: usize = 256 << 10;
-/// The same while replies are held back behind a [`coordinator::Fence`].
+/// The flush threshold while a [`coordinator::Fence`] refuses the rest of a pipeline, and its replies are held back.
 const HELD_BYTES: usize = 16 << 20;
 
-/// What a connection is to do after a session has taken commands.
+/// The work that a connection must do after [`Session::dispatch`]. Unless it closes, it then dispatches again.
 pub(crate) enum Step {
     /// Send the output and read more.
     NeedsInput,
-    /// Hand these to their shards, let [`Session::answer`] answer, and come again.
+    /// Submit the batch to its shards, and pass it to [`Session::answer`].
     Submit(Box<Batch>),
-    /// Send nothing before [`Session::confirm`] has said whether the input is done with, and come again.
+    /// The output has replies to reads that ran before a majority confirmed the leader's term. Await [`Session::confirm`] before sending
+    /// anything. If that fails, dispatch the same input again.
     Confirm,
-    /// Send the output, hand this command to its shard, and let [`Session::answer`] answer once a key has something
-    /// for it or the time is over.
+    /// Send the output, submit a blocking command, and call [`Session::answer`] once it is served or has timed out.
     Wait {
         /// The command.
         batch: Box<Batch>,
-        /// How long it waits; for ever if none.
+        /// The timeout; `None` waits forever.
         timeout: Option<Duration>,
     },
-    /// Have this done, let [`Session::answer_asked`] answer, and come again.
-    Ask(Asked),
-    /// Hand these out, let [`Session::answer_publications`] answer, and come again.
+    /// Execute the deferred command, and pass its reply to [`Session::answer_deferred`].
+    Defer(Deferred),
+    /// Publish the messages, and pass the receiver counts to [`Session::answer_publications`].
     Publish(Publications),
-    /// Send the output, await [`Session::join`] with this argument, and come again.
+    /// The client is about to subscribe. Send the output, and await [`Session::join`], which waits until this node receives published
+    /// messages. The argument is whether the subscription needs keyspace events.
     Join(bool),
-    /// Send the output, await [`Session::prepare_searches`], and come again.
+    /// Send the output, and await [`Session::prepare_searches`], which registers the `FT` searches of a transaction at the shards before
+    /// `EXEC`.
     Prepare,
-    /// Send the output, and come again once the budget of clients has room for a reply, or at that time. Only for sockets.
-    AwaitRoom {
+    /// Send the output, and wait until a large reply fits the budget of all clients. Only for sockets.
+    AwaitBudget {
         /// The size of the reply.
         bytes: usize,
-        /// The command gets `TRYAGAIN` then.
+        /// The deadline, after which the command gets `TRYAGAIN`.
         until: Instant,
     },
-    /// Send the output and come again.
+    /// Send the output.
     Flush,
-    /// Send the output and come again once a pause is over.
+    /// Send the output, and wait until loading or a pause is over.
     Pause,
     /// Send the output and end the connection, for the reason given.
     Close(&'static str),
@@ -105,7 +113,7 @@ pub(crate) struct Session {
     pub(crate) shared: Arc<Shared>,
     client: Arc<Client>,
     origin: Origin,
-    /// Whether it has sent a data command or published.
+    /// Whether the client has sent a data command or published.
     uses_cluster: bool,
     parser: Parser,
     pub(crate) replies: Replies,
@@ -116,7 +124,7 @@ pub(crate) struct Session {
     monitoring: Option<Monitoring>,
     /// Present while client-side caching is on.
     pub(crate) tracked: Option<Tracked>,
-    /// Present once it has sent a script.
+    /// Present once the client has sent a script.
     scripts: Option<Arc<TrackedScripts>>,
     sync_options: SyncOptions,
 }
@@ -143,7 +151,7 @@ impl Session {
         session
     }
 
-    /// What others may know of the client.
+    /// The state of the client that other threads share.
     pub(crate) fn client(&self) -> Arc<Client> {
         Arc::clone(&self.client)
     }
@@ -160,7 +168,8 @@ impl Session {
         }
     }
 
-    /// See [`coordinator::Fence::hold`].
+    /// How long to wait for more input before sending the replies of a refused pipeline. Commands that arrive meanwhile count as part of
+    /// that pipeline, and are refused too. `mid_command` is whether the input ends within a command.
     pub(crate) fn hold(&mut self, mid_command: bool) -> Hold {
         self.state.fence.hold(
             SystemClock.monotonic(),
@@ -169,41 +178,34 @@ impl Session {
         )
     }
 
-    /// Whether its batch has been in flight for longer than a client takes to send and close.
-    pub(crate) fn has_waited(&self) -> bool {
-        self.calls.began.elapsed() >= Duration::from_millis(100)
+    /// How long the batch has been in flight.
+    pub(crate) fn waited(&self) -> Duration {
+        self.calls.began.elapsed()
     }
 
-    /// The client has closed its connection while a batch is in flight.
-    pub(crate) fn note_hang_up(&self) {
-        let hang_up = &self.state.hang_up;
-        match self.has_waited() && !hang_up.is_set() {
-            true => hang_up.give_up(),
-            false => hang_up.set(),
-        }
-    }
-
-    /// Leaves the current command to others. The reply is shown only in a transaction that does not wait for theirs.
-    pub(crate) fn ask(&mut self, asked: Asked) -> Reply<'static> {
-        self.pending.asked = Some(asked);
+    /// Defers the current command, for a handler that must wait. The handler returns the `OK` that this returns, but that is only a
+    /// placeholder: the client gets the reply of `deferred`. The exception is a transaction, in which some deferred commands are not
+    /// awaited and the handler's reply is sent.
+    pub(crate) fn defer_reply(&mut self, deferred: Deferred) -> Reply<'static> {
+        self.pending.deferred = Some(deferred);
         Reply::Ok
     }
 
-    /// The same for a command that is not run by a handler.
-    fn defer(&mut self, asked: Asked) -> Outcome {
-        self.pending.asked = Some(asked);
-        Outcome::Asked
+    /// Defers a command that has no session handler.
+    fn defer(&mut self, deferred: Deferred) -> Outcome {
+        self.pending.deferred = Some(deferred);
+        Outcome::Deferred
     }
 
-    /// The reply of a command that is done once the other nodes have taken the message.
+    /// Defers the current command until the other nodes have received `message`. The reply is `OK`.
     pub(crate) fn broadcast(&mut self, message: &Message<'_>) -> Reply<'static> {
         match self.shared.store().has_peers() {
-            true => self.ask(Asked::Broadcast(message.encode())),
+            true => self.defer_reply(Deferred::Broadcast(message.encode())),
             false => Reply::Ok,
         }
     }
 
-    /// Shows the state of the connection in `CLIENT LIST`.
+    /// Updates the transaction state that `CLIENT LIST` shows.
     #[inline]
     fn note_state(&mut self) {
         let counters = &self.client.counters;
@@ -214,19 +216,19 @@ impl Session {
         self.client.note_queued(self.state.queued());
     }
 
-    /// `READONLY` or `READWRITE`.
+    /// Applies `READONLY` or `READWRITE`.
     pub(crate) fn set_read_only(&mut self, read_only: bool) {
         self.state.read_only = read_only;
-        self.client.described().read_only = read_only;
+        self.client.info().read_only = read_only;
         self.state.stale = read_only && self.shared.settings.serves_stale_data();
     }
 
-    /// The client has sent something.
+    /// Resets the client's idle time.
     pub(crate) fn note_activity(&self) {
-        self.client.note_activity(self.shared.about_now());
+        self.client.note_activity(self.shared.coarse_now());
     }
 
-    /// Back to the state of a new connection, as `RESET` asks for.
+    /// Applies `RESET`: returns to the state of a new connection.
     pub(crate) fn reset(&mut self) {
         self.state.reset(&self.shared.users);
         self.set_read_only(false);
@@ -241,16 +243,16 @@ impl Session {
         self.client.reset();
     }
 
-    /// Takes the commands at the front of `input` and appends their replies to `output`. `consumed`
-    /// is set to how many bytes of `input` are done with.
-    pub(crate) fn take_commands(
+    /// Runs one round: dispatches the commands at the front of `input`, and appends immediate replies to `output`. Sets `consumed` to the
+    /// number of input bytes that were dispatched.
+    pub(crate) fn dispatch(
         &mut self,
         input: &[u8],
         consumed: &mut usize,
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> Step {
-        self.take_commands_if(
+        self.dispatch_with(
             input,
             consumed,
             output,
@@ -260,9 +262,9 @@ impl Session {
         )
     }
 
-    /// As [`Session::take_commands`]; `still_valid` says whether what was read under a guard is. With `early`, it may return
-    /// [`Step::Confirm`].
-    pub(crate) fn take_commands_if(
+    /// As [`Session::dispatch`]. `still_valid` checks whether the reads made under a guard are still valid. With `early`, a leader may run
+    /// reads before a majority has confirmed its term; the result is then [`Step::Confirm`].
+    pub(crate) fn dispatch_with(
         &mut self,
         input: &[u8],
         consumed: &mut usize,
@@ -275,6 +277,69 @@ impl Session {
         if !self.refresh_access() {
             return Step::Close("it has lost its access");
         }
+        self.refresh_settings();
+        let lookups = Lookups::of_thread();
+        self.calls.began = Stopwatch::start();
+        let mut dispatcher =
+            Dispatcher::new(self, server, (input, output), is_loading, still_valid);
+        // If the confirmation of early reads fails, the whole round is dispatched again. So they are not allowed with `MONITOR`, which
+        // would show the commands twice, nor with tracking, where the first attempt would use up a `CLIENT CACHING`.
+        if let Some(early) = early
+            && !dispatcher.monitored
+            && dispatcher.paused == Paused::Nothing
+            && self.tracked.is_none()
+        {
+            dispatcher.round.allow_early_reads(early);
+        }
+        let mut step = loop {
+            let step = dispatcher.dispatch_input(self, input);
+            match dispatcher.round.rewind() {
+                None => break step,
+                Some(mark) => dispatcher.rewind(self, &mark),
+            }
+        };
+        if !self.pending.publications.is_empty() && dispatcher.round.has_batch() {
+            dispatcher.batch_publications(self);
+        }
+        self.note_state();
+        if dispatcher.commands > 0 {
+            self.client.counters.pipelined.add(dispatcher.commands);
+            self.client.counters.pipelines.add(1);
+        }
+        *consumed = dispatcher.consumed;
+        self.calls
+            .stats
+            .note_lookups(Lookups::of_thread().since(lookups));
+        if dispatcher.round.awaits_confirmation() {
+            assert!(
+                !dispatcher.round.has_batch()
+                    && !dispatcher.held
+                    && self.pending.publications.is_empty(),
+                "another step would send the replies"
+            );
+            self.calls.await_replied(&mut dispatcher);
+            step = Step::Confirm;
+        }
+        self.calls.count_replied(&mut dispatcher);
+        server.buffers.give_calls(dispatcher.replied);
+        self.calls.unanswered_from = dispatcher.unanswered_from.unwrap_or_default();
+        if let Some(name) = dispatcher.last {
+            self.calls.note_command(name, self.state.db);
+        }
+        self.pending
+            .joined
+            .take_if(|_| self.pending.calls.is_empty());
+        let batch = dispatcher.round.finish(&mut self.state);
+        if self.pending.blocking_tail.is_some() {
+            let blocks = batch.as_ref().is_some_and(|it| it.blocks().is_some());
+            self.keep_blocking_tail(&input[..*consumed], blocks);
+        }
+        self.next_step(batch, dispatcher.held, step)
+    }
+
+    /// Picks up changes of the settings and of the cluster topology before a round.
+    #[inline]
+    fn refresh_settings(&mut self) {
         if self.state.read_only {
             self.state.stale = self.shared.settings.serves_stale_data();
         }
@@ -282,79 +347,13 @@ impl Session {
             cluster.refresh(&self.client);
         }
         self.replies.set_limit(self.shared.output_limit_bytes());
-        let lookups = Lookups::of_thread();
-        self.calls.began = Stopwatch::start();
-        let mut taking = Taking {
-            server,
-            output,
-            input,
-            consumed: 0,
-            commands: 0,
-            current: None,
-            inner: None,
-            replied: server.buffers.take_calls(),
-            since: self.calls.began,
-            replied_from: 0,
-            unanswered_from: None,
-            paused: self.paused(),
-            held: false,
-            is_loading,
-            monitored: self.shared.monitors.any(),
-            silence: self.replies.silence,
-            caching: false,
-            last: None,
-            round: Round::new(&*server.core, &server.pool, still_valid),
-        };
-        // A round that is repeated would show its commands twice, and use up CLIENT CACHING.
-        if let Some(early) = early
-            && !taking.monitored
-            && taking.paused == Paused::Nothing
-            && self.tracked.is_none()
-        {
-            taking.round.allow_early_reads(early);
-        }
-        let mut step = loop {
-            let step = taking.take_some(self, input);
-            match taking.round.rewind() {
-                None => break step,
-                Some(mark) => taking.rewind(self, &mark),
-            }
-        };
-        if !self.pending.publications.is_empty() && taking.round.has_batch() {
-            taking.batch_publications(self);
-        }
-        self.note_state();
-        if taking.commands > 0 {
-            self.client.counters.pipelined.add(taking.commands);
-            self.client.counters.pipelines.add(1);
-        }
-        *consumed = taking.consumed;
-        self.calls
-            .stats
-            .note_lookups(Lookups::of_thread().since(lookups));
-        if taking.round.awaits_confirmation() {
-            assert!(
-                !taking.round.has_batch() && !taking.held && self.pending.publications.is_empty(),
-                "another step would send the replies"
-            );
-            self.calls.await_replied(&mut taking);
-            step = Step::Confirm;
-        }
-        self.calls.count_replied(&mut taking);
-        server.buffers.give_calls(taking.replied);
-        self.calls.unanswered_from = taking.unanswered_from.unwrap_or_default();
-        if let Some(name) = taking.last {
-            self.calls.note_command(name, self.state.db);
-        }
-        self.pending
-            .joined
-            .take_if(|_| self.pending.calls.is_empty());
-        let batch = taking.round.finish(&mut self.state);
-        if self.pending.returnable.is_some() {
-            let blocks = batch.as_ref().is_some_and(|it| it.blocks().is_some());
-            self.keep_returnable(&input[..*consumed], blocks);
-        }
-        // With a batch, the step comes again once that is answered.
+    }
+
+    /// Chooses the connection's step after a round. `step` is the reason why the round ended, and applies only if no work is pending.
+    #[inline]
+    fn next_step(&mut self, batch: Option<Box<Batch>>, is_paused: bool, step: Step) -> Step {
+        // A batch goes first. Dropping `step` for it loses nothing: once the batch is answered, the next round stops for the same reason
+        // again.
         match batch {
             Some(batch) => match batch.blocks() {
                 Some(timeout) => Step::Wait { batch, timeout },
@@ -365,17 +364,17 @@ impl Session {
             }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
-            None if taking.held => Step::Pause,
+            None if is_paused => Step::Pause,
             None if matches!(step, Step::Flush) => self.replies.take_wait().unwrap_or(step),
             None => step,
         }
     }
 
-    /// Drops the replies to the reads since the output had that length, and the client wanted that.
-    fn drop_replies(&mut self, (bytes, silence): (usize, Silence), output: &mut Vec<u8>) {
+    /// Discards the replies of reads that must run again: restores the output length and the reply mode from before them.
+    fn drop_replies(&mut self, (bytes, reply_mode): (usize, ReplyMode), output: &mut Vec<u8>) {
         output.truncate(bytes);
-        self.replies.silence = silence;
-        // A later command may have asked for it, and comes again.
+        self.replies.reply_mode = reply_mode;
+        // A later command may have requested the close. It will be dispatched again.
         self.replies.closing = None;
         // The parser may have seen a part of the next command.
         self.parser = Parser::new();
@@ -394,29 +393,31 @@ impl Session {
         }
     }
 
-    /// Appends the replies to the batch of [`Step::Submit`] or [`Step::Wait`]. `taken` is the input that led to it.
+    /// Appends the replies to the batch of [`Step::Submit`] or [`Step::Wait`]. `request` is the input that led to it.
     ///
-    /// Returns the rest of a batch that has paused, which is to be submitted and answered once the output is sent.
+    /// If the batch has stopped early because its replies are large, returns its remaining commands. The caller sends the output, submits
+    /// them, and calls this again.
     pub(crate) fn answer(
         &mut self,
         batch: Box<Batch>,
-        taken: &[u8],
+        request: &[u8],
         output: &mut Vec<u8>,
         server: &CoreServer,
     ) -> Option<Box<Batch>> {
-        let mut left_out = std::mem::take(&mut self.replies.left_out);
+        let mut suppressed = std::mem::take(&mut self.replies.suppressed);
         let kept = self.replies.are_kept;
         self.replies.are_kept |= batch.may_write();
         let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
-        // A buffer that doubles as it fills would need three times their size.
+        // Reserve the exact size: while a buffer grows by doubling, its old and new allocations together can take three times the size of
+        // the replies.
         if is_large && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes()) {
             output.reserve_exact(bytes + FLUSH_BYTES);
         }
         let replies = self.state.complete(batch);
-        let taken = match replies.returned {
-            0 => taken,
-            count => self.note_returned(count, taken),
+        let request = match replies.returned {
+            0 => request,
+            count => self.note_unexecuted(count, request),
         };
         let rest = replies.for_each(&server.pool, |reply| {
             let Some(reply) = reply else {
@@ -433,15 +434,15 @@ impl Session {
             {
                 let calls = std::mem::take(&mut self.pending.calls);
                 let mut exec = self.run_calls(calls, std::mem::take(replies), server);
-                if exec.asks_others() {
-                    exec.is_silent = left_out > 0 || is_closing;
+                if exec.has_deferred() {
+                    exec.is_silent = suppressed > 0 || is_closing;
                     self.pending.exec = Some(Box::new(exec));
                     return;
                 }
                 *reply = exec.into_reply();
             }
-            if left_out > 0 {
-                left_out -= 1;
+            if suppressed > 0 {
+                suppressed -= 1;
             } else if is_large && !is_closing && !reply.is_error() {
                 match self.replies.admit(output.len(), reply.size_bytes(), None) {
                     Ok(()) => render_freeing(
@@ -455,16 +456,16 @@ impl Session {
                 self.reply(reply, output);
             }
         });
-        (self.replies.are_kept, self.replies.lacks_room) = (kept, false);
+        (self.replies.are_kept, self.replies.is_over_budget) = (kept, false);
         if rest.is_some() && self.replies.closing.is_none() {
-            self.replies.left_out = left_out;
+            self.replies.suppressed = suppressed;
             return rest;
         }
         if self.pending.calls.capacity() > 0 {
             self.pending.calls = Vec::new();
         }
-        self.calls.count_answered(taken);
-        (self.pending.joined, self.pending.room) = (None, None);
+        self.calls.count_answered(request);
+        (self.pending.joined, self.pending.publish_permit) = (None, None);
         self.client.counters.watched_keys.set(self.state.watched());
         if self.pending.exec.is_none() {
             output.append(&mut self.replies.pushes_after);
@@ -478,10 +479,12 @@ impl Session {
         self.pending.awaits_freeing || self.pending.drops_indexes || self.pending.exec.is_some()
     }
 
-    /// To be awaited after [`Session::answer`] for [`Step::Submit`], before the output is sent.
+    /// Completes the work that a batch has left: waits until the memory of a synchronous flush is freed, drops the search indexes of a
+    /// flushed database, and runs the deferred commands of an `EXEC`. Await it after [`Session::answer`] for [`Step::Submit`], before the
+    /// output is sent.
     #[inline]
     pub(crate) async fn finish(&mut self, output: &mut Vec<u8>, server: &CoreServer) {
-        // The futures are boxed, so that they do not enlarge that of every connection.
+        // The futures are boxed, so that they do not enlarge every connection's future.
         if std::mem::take(&mut self.pending.awaits_freeing) {
             Box::pin(server.core.store().lazy_frees_done()).await;
         }
@@ -490,7 +493,7 @@ impl Session {
         }
         if let Some(exec) = self.pending.exec.take() {
             let is_silent = exec.is_silent;
-            let reply = Box::pin(exec.carry_out(self, server)).await;
+            let reply = Box::pin(exec.execute(self, server)).await;
             if !is_silent {
                 render(&reply, self.replies.protocol, output);
             }
@@ -498,27 +501,33 @@ impl Session {
         }
     }
 
-    /// Appends the answer to [`Step::Ask`].
-    pub(crate) fn answer_asked(&mut self, reply: &Reply<'_>, taken: &[u8], output: &mut Vec<u8>) {
+    /// Appends the reply for [`Step::Defer`].
+    pub(crate) fn answer_deferred(
+        &mut self,
+        reply: &Reply<'_>,
+        request: &[u8],
+        output: &mut Vec<u8>,
+    ) {
         self.calls.note_reply(reply);
-        self.calls.count_answered(taken);
+        self.calls.count_answered(request);
         self.reply_first(output);
         if !self.replies.silent {
             self.reply(reply, output);
         }
-        self.replies.lacks_room = false;
+        self.replies.is_over_budget = false;
         output.append(&mut self.replies.pushes_after);
     }
 
-    /// Drops the reply of a command that the client wants none of.
+    /// Drops the reply of a command that runs under `CLIENT REPLY OFF` or `SKIP`.
     #[cold]
-    fn leave_out(&mut self, outcome: Outcome, replied_bytes: usize, output: &mut Vec<u8>) {
+    fn suppress_reply(&mut self, outcome: Outcome, replied_bytes: usize, output: &mut Vec<u8>) {
         match outcome {
             Outcome::Replied => output.truncate(replied_bytes),
-            // Whatever was batched before it is silent too: `CLIENT REPLY` itself is never batched.
-            Outcome::Batched => self.replies.left_out += 1,
+            // A count of leading replies is enough. `CLIENT REPLY` itself is never batched, so the suppressed commands are always the first
+            // ones of their batch.
+            Outcome::Batched => self.replies.suppressed += 1,
             Outcome::Published => self.pending.publications.silence_last(),
-            Outcome::Later | Outcome::Asked => {}
+            Outcome::Later | Outcome::Deferred => {}
         }
     }
 
@@ -530,22 +539,24 @@ impl Session {
         }
     }
 
-    /// The same for a read that can run again. Returns false if it must, because its large reply has no room yet.
+    /// Appends the reply to a read that can safely be repeated. Returns false if the reply does not fit the budget of all clients yet;
+    /// nothing is appended then, and the read must run again later.
     #[inline(always)]
     fn reply_to_read(&mut self, reply: &Reply<'_>, output: &mut Vec<u8>, spare: &Spare) -> bool {
         self.calls.note_if_error(reply);
         match self.replies.write(reply, output, Some(spare)) {
             Ok(()) => {}
-            Err(Unwritten::NoRoom) => return false,
+            Err(Unwritten::OverBudget) => return false,
             Err(why) => self.refuse_reply(why, output),
         }
         true
     }
 
-    /// Appends the messages and the further replies that come before the reply of a command of the connection.
+    /// Appends the output that must precede the reply of a session command: queued messages, and the earlier replies of a command that has
+    /// several, such as `SUBSCRIBE`.
     fn reply_first(&mut self, output: &mut Vec<u8>) {
         output.append(&mut self.replies.pushes_before);
-        for reply in std::mem::take(&mut self.replies.several) {
+        for reply in std::mem::take(&mut self.replies.leading) {
             self.reply(&reply, output);
         }
     }
@@ -554,7 +565,7 @@ impl Session {
     fn refuse_reply(&mut self, why: Unwritten, output: &mut Vec<u8>) {
         self.state.fence.raise(match why {
             Unwritten::OverLimit => refusals::BEHIND_TOO_LARGE,
-            Unwritten::NoMemory | Unwritten::NoRoom => why.reply(),
+            Unwritten::NoMemory | Unwritten::OverBudget => why.reply(),
         });
         let refusal = why.reply();
         self.calls.note_if_error(&refusal);

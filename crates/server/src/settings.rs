@@ -1,8 +1,8 @@
-//! The settings of the cluster, as this node goes by them.
+//! This node's view of the cluster's settings.
 //!
-//! `CONFIG SET` changes them for all nodes at once, and for good ([`coordinator::settings`]). They live in the state of shard 0
-//! ([`keyspace::Settings`]); [`runtime::Store`] tells of newer ones, wherever they were changed. What is looked at for each command
-//! stands ready as a number.
+//! `CONFIG SET` changes them durably for all nodes ([`coordinator::settings`]). They are stored in the state of shard 0
+//! ([`keyspace::Settings`]), and [`runtime::Store`] reports each newer version. Settings that commands read often are cached as atomic
+//! integers.
 
 pub(crate) mod events;
 mod form;
@@ -22,11 +22,11 @@ use table::Setting;
 /// Defines [`Number`] and [`NUMBERS`] from one list.
 macro_rules! numbers {
     ($($number:ident = $name:literal,)*) => {
-        /// Settings that stand ready as numbers, with 1 and 0 for `yes` and `no`. [`table`] describes them.
+        /// The settings that are cached as integers, with 1 and 0 for `yes` and `no`. [`table`] describes them.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub(crate) enum Number { $($number,)* }
 
-        /// Each with its name, in their order.
+        /// Each [`Number`] with the name of its setting, in declaration order.
         const NUMBERS: &[(Number, &str)] = &[$((Number::$number, $name),)*];
     };
 }
@@ -45,7 +45,8 @@ numbers! {
     ServeStaleData = "replica-serve-stale-data",
 }
 
-/// Refuses a value, in its stored form, that promises a protection which a cluster with so many voters per shard does not give.
+/// Refuses a value, in its stored form, that asks for a safeguard which Piccolo would not provide. An example is a `min-replicas-to-write`
+/// above the number of followers in a majority of `voters`.
 pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result<(), String> {
     let followers = voters / 2;
     Err(match name {
@@ -64,9 +65,9 @@ pub(crate) fn check_protection(name: &str, value: &str, voters: usize) -> Result
     })
 }
 
-/// For `PICCOLO STATUS`: the stored values that `CONFIG SET` would refuse for a missing protection.
+/// For `PICCOLO STATUS`: a warning for each stored value that `check_protection` would now refuse.
 pub fn protection_warnings(store: &runtime::Store, voters: usize) -> Vec<String> {
-    // The voters are unknown until each shard's leader has reported.
+    // `voters` is 0 until each shard's leader has reported. Until then, assume that there are enough.
     let voters = if voters == 0 { usize::MAX } else { voters };
     let settings = store.settings();
     let warnings = table::SETTINGS.iter().filter_map(|&Setting { name, .. }| {
@@ -77,16 +78,16 @@ pub fn protection_warnings(store: &runtime::Store, voters: usize) -> Vec<String>
     warnings.collect()
 }
 
-/// See the module.
+/// The newest settings that this node knows.
 pub(crate) struct Settings {
     known: RwLock<Arc<keyspace::Settings>>,
     numbers: [AtomicI64; NUMBERS.len()],
-    /// What the configuration file says, where the cluster says nothing.
+    /// The password of the configuration file, which applies unless the cluster has `requirepass`.
     file_password: Option<Password>,
 }
 
 impl Settings {
-    /// The defaults.
+    /// Starts with the default values.
     pub(crate) fn new(file_password: Option<&str>) -> Settings {
         let file_password = file_password.and_then(|password| Password::of(password.as_bytes()));
         let settings = Settings {
@@ -98,7 +99,7 @@ impl Settings {
         settings
     }
 
-    /// From now on these hold.
+    /// Adopts a newer version of the settings.
     pub(crate) fn follow(&self, newer: &Arc<keyspace::Settings>) {
         *self.known.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(newer);
         for &(number, name) in NUMBERS {
@@ -115,7 +116,7 @@ impl Settings {
         self.known.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A setting that is looked at often.
+    /// The cached value of a numeric setting.
     #[inline]
     pub(crate) fn number(&self, number: Number) -> i64 {
         self.numbers[number as usize].load(Ordering::Relaxed)
@@ -131,7 +132,7 @@ impl Settings {
         self.number(Number::ServeStaleData) != 0
     }
 
-    /// What holds, in the form in which it is kept.
+    /// The current value, in its stored form.
     pub(crate) fn text(&self, setting: &Setting) -> String {
         match self.known().get(setting.name) {
             Some(text) => String::from_utf8_lossy(text).into_owned(),
@@ -139,10 +140,10 @@ impl Settings {
         }
     }
 
-    /// The same of the setting with that name.
+    /// The current value of the setting with this name.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there is no such setting.
     pub(crate) fn text_of(&self, name: &str) -> String {
         let setting = table::by_name(name.as_bytes());
         self.text(setting.expect("the setting is in the table"))
@@ -164,7 +165,7 @@ impl Settings {
         })
     }
 
-    /// What clients must show, if anything.
+    /// The password that clients need, if any.
     pub(crate) fn password(&self) -> Option<Password> {
         let known = self.known();
         match known.get("requirepass") {
@@ -173,12 +174,12 @@ impl Settings {
         }
     }
 
-    /// Whether a password would hold without `requirepass`.
+    /// Whether a password would apply without `requirepass`.
     pub(crate) fn has_configured_password(&self) -> bool {
         self.file_password.is_some() || node_passwords::inherited(&self.known()).is_some()
     }
 
-    /// Whether the password that holds is the `redis.password` of other nodes.
+    /// Whether the effective password is the `redis.password` of other nodes.
     pub(crate) fn inherits_password(&self) -> bool {
         let known = self.known();
         self.file_password.is_none()
@@ -186,7 +187,7 @@ impl Settings {
             && node_passwords::inherited(&known).is_some()
     }
 
-    /// Whether the configuration file names another password than the one that holds.
+    /// Whether the effective password differs from the one in the configuration file.
     pub(crate) fn overrules_file(&self) -> bool {
         self.file_password.is_some() && self.password() != self.file_password
     }

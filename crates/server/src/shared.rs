@@ -1,4 +1,4 @@
-//! What the sessions of a node share, and what those of one core share. It connects the parts that the layers below define.
+//! The state that the sessions of a node share, and the state that those of one core share. It connects the parts of the lower layers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -12,14 +12,13 @@ use coordinator::acl::{Catalog, Users};
 use coordinator::cluster::Scans;
 use coordinator::key_counts::RemoteCounts;
 use resp::Limits;
-use runtime::{Core, Heard, Store, SystemClock};
+use runtime::{Core, EventRef, Store, SystemClock};
 use tokio::sync::Semaphore;
 
 use crate::access::audit::Audit;
 use crate::access::log::AclLog;
 use crate::access::revoke::revoke;
-use crate::clients::blocked::Departures;
-use crate::clients::half_closed::HalfClosed;
+use crate::clients::blocked::RevokedCalls;
 use crate::clients::logins::Confirmations;
 use crate::clients::memory::Class;
 use crate::clients::pause::Pause;
@@ -43,30 +42,32 @@ use crate::stats::latency::Latency;
 use crate::stats::metrics::Metrics;
 use crate::stats::slowlog::SlowLog;
 
-/// Whoever attacks must not fill the log as well.
+/// Cross-protocol attacks, in which a client sends an HTTP request, are logged at most this often, so that an attacker cannot flood the
+/// log.
 const ATTACK_LOGGED_EVERY_MS: u64 = 60_000;
 
-/// So many TLS clients at a time get a handshake only to learn why they are refused. Further ones are disconnected.
+/// The limit of concurrent TLS handshakes that only deliver a refusal. Further refused clients are disconnected without one.
 const TLS_REFUSALS_MAX: usize = 8;
 
 /// The configuration of a server. It has no `Debug`, because it holds the password.
 #[derive(Clone)]
 pub struct Config {
-    /// The clients that may be connected at once.
+    /// The maximum number of connected clients.
     pub max_clients: usize,
-    /// What clients must show, if anything.
+    /// The password that clients need, if any.
     pub password: Option<String>,
     /// Whether clients from other machines are refused while there is no password.
     pub protected: bool,
     /// Whether replies are sent in batches where the system allows it.
     pub io_uring: bool,
-    /// The most bytes of one command.
+    /// The maximum size of one command.
     pub query_limit_bytes: usize,
-    /// The most bytes of replies that wait for a connection at once; it is hung up on beyond.
+    /// The limit of a connection's unsent replies.
     pub output_limit_bytes: usize,
-    /// The most bytes of published messages that wait for a connection; it is hung up on beyond.
+    /// The limit of a connection's queued messages. Beyond it the client is disconnected.
     pub pubsub_limit_bytes: usize,
-    /// The memory limit of the process, which caps the query and output limits and sets the budget of all clients; 0 if unknown.
+    /// The memory limit of the process; 0 if unknown. It caps the query and output limits, and sets the default of `maxmemory-clients`, the
+    /// limit on the buffers of all clients together.
     pub process_bytes: usize,
     /// Values for the cluster settings that have none yet.
     pub initial_settings: InitialSettings,
@@ -82,7 +83,7 @@ impl Config {
     }
 }
 
-/// What all sessions of a node share.
+/// The state that all sessions of a node share.
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) facts: NodeFacts,
@@ -94,8 +95,8 @@ pub(crate) struct Shared {
     pub(crate) clients: Arc<Clients>,
     max_clients: AtomicUsize,
     pub(crate) pause: Pause,
-    pub(crate) departures: Departures,
-    pub(crate) half_closed: HalfClosed,
+    pub(crate) revoked_calls: RevokedCalls,
+    pub(crate) half_closed: coordinator::HalfClosed,
     pub(crate) confirmations: Confirmations,
     pub(crate) metrics: Metrics,
     pub(crate) slowlog: SlowLog,
@@ -113,13 +114,14 @@ pub(crate) struct Shared {
     pub(crate) sentinel: Sentinel,
     pub(crate) scans: Mutex<Scans>,
     pub(crate) remote_counts: RemoteCounts,
-    /// The last sample from each node, until [`Server::exchange_load`](crate::Server::exchange_load) takes them.
+    /// The latest sample of its load that each other node has sent, until [`Server::exchange_load`](crate::Server::exchange_load) takes
+    /// them.
     pub(crate) peer_loads: Mutex<BTreeMap<NodeId, Vec<u8>>>,
     pub(crate) placement: Placement,
     pub(crate) tls_refusals: Arc<Semaphore>,
 }
 
-/// What the sessions of one core share.
+/// The state that the sessions of one core share.
 pub(crate) struct CoreServer {
     pub(crate) core: Rc<Core>,
     pub(crate) buffers: Buffers,
@@ -150,8 +152,8 @@ impl Shared {
             password_survey: PasswordSurvey::new(facts.node_name.clone(), &settings),
             max_clients: AtomicUsize::new(config.max_clients),
             pause: Pause::default(),
-            departures: Departures::default(),
-            half_closed: HalfClosed::default(),
+            revoked_calls: RevokedCalls::default(),
+            half_closed: coordinator::HalfClosed::default(),
             confirmations: Confirmations::default(),
             metrics: Metrics::new(&store, &clients.memory, facts.started),
             slowlog: SlowLog::default(),
@@ -199,8 +201,8 @@ impl Shared {
             &self.store,
             Arc::clone(&self.pubsub),
             move || port.as_ref().map(|port| port.topology()),
-            move |call: &Heard<'_>| monitors.show_applied(call),
-            move |changes: &[Heard<'_>]| tracking.receive(changes),
+            move |call: &EventRef<'_>| monitors.show_applied(call),
+            move |changes: &[EventRef<'_>]| tracking.receive(changes),
         );
         let shared = Arc::downgrade(self);
         self.store.defrag.configure(self.settings.defrag());
@@ -219,8 +221,8 @@ impl Shared {
         SystemClock.now()
     }
 
-    /// The time to within some milliseconds, for little.
-    pub(crate) fn about_now(&self) -> Timestamp {
+    /// The current time from a cheaper clock, accurate to a few milliseconds.
+    pub(crate) fn coarse_now(&self) -> Timestamp {
         let now = SystemClock.correct(platform::coarse_unix_time());
         Timestamp::from_millis(now.as_secs() * 1000 + u64::from(now.subsec_millis()))
     }
@@ -230,9 +232,7 @@ impl Shared {
     }
 
     pub(crate) fn message_path(&self) -> Path {
-        Path::of(&self.store, || {
-            self.loading.is_on() || self.cluster().members == 0
-        })
+        Path::of(&self.store)
     }
 
     pub(crate) fn readiness(&self) -> Result<(), &'static str> {
@@ -240,7 +240,8 @@ impl Shared {
             return Err("the node is loading its data");
         }
         self.cluster().readiness?;
-        // The other nodes stay ready, so that a load balancer still lets SCRIPT KILL through.
+        // Only the node that leads the busy shard reports this. The other nodes stay ready, so that a load balancer still lets
+        // `SCRIPT KILL` through.
         if self.store.leads_busy_shard() {
             return Err("the node is busy running a script");
         }
@@ -254,13 +255,13 @@ impl Shared {
         !self.users.default_user().is_open()
     }
 
-    /// Has this node go by newer settings of the cluster.
+    /// Applies newer cluster settings to this node and its clients.
     fn follow_settings(&self, newer: &Arc<keyspace::Settings>) {
         let Shared {
             settings,
             users,
             clients,
-            departures,
+            revoked_calls,
             ..
         } = self;
         let (overruled, inherited) = (settings.overrules_file(), settings.inherits_password());
@@ -281,17 +282,17 @@ impl Shared {
                 self.catalog,
                 clients,
                 &self.pubsub,
-                departures,
+                revoked_calls,
             );
             if self.confirmations.note_change() {
                 for client in clients.list() {
                     if self.confirmations.is_outdated(&client, users) {
-                        departures.close(clients, &client);
+                        revoked_calls.close(clients, &client);
                     }
                 }
             }
             if self.loading.is_on() {
-                // They were admitted by outdated credentials.
+                // These clients were admitted with outdated credentials.
                 clients.list().iter().for_each(|client| client.kill());
             }
         }
@@ -308,7 +309,7 @@ impl Shared {
         let [normal, _, pubsub] = settings
             .output_limits()
             .0
-            .map(|it| it.map(Limit::most_bytes));
+            .map(|it| it.map(Limit::max_bytes));
         let (_, output_cap) = self.config.caps_bytes();
         let normal = normal.map(|bytes| bytes.min(output_cap).max(NORMAL_BYTES_MIN));
         clients.memory.set_class_limit(Class::Normal, normal);
@@ -317,7 +318,7 @@ impl Shared {
         self.key_events.set_wanted(wanted.unwrap_or_default());
     }
 
-    /// A client speaks HTTP, as a web page may make a browser do that can reach this port.
+    /// Logs that a client has sent HTTP, which a web page can make a browser do.
     pub(crate) fn note_attack(&self, address: SocketAddr) {
         let now = self.now().millis().max(1);
         let last = self.attack_logged.load(Ordering::Relaxed);
@@ -339,7 +340,7 @@ impl Shared {
         self.max_clients.store(most, Ordering::Relaxed);
     }
 
-    /// Hangs up on clients that have said nothing for longer than the setting `timeout` allows, but for those that listen, watch or wait for a key.
+    /// Closes connections that have been idle for longer than `timeout`. Subscribers, monitors and blocked clients are exempt.
     pub(crate) fn end_idle(&self, now: Timestamp) {
         let seconds = self.settings.number(Number::Timeout);
         let Some(seconds) = u64::try_from(seconds).ok().filter(|seconds| *seconds > 0) else {
@@ -397,11 +398,11 @@ impl Shared {
         }
     }
 
-    /// Whether writes that add data are certain to be refused now. Only the leader of all shards can know that, unless even
-    /// an empty node is over the limit.
+    /// Whether writes that add data are certain to be refused for `maxmemory` now. Each shard's leader decides that, so this returns true
+    /// only if this node leads all shards, or if the limit is so low that even empty shards exceed it.
     pub(crate) fn is_over_maxmemory(&self) -> bool {
         let limit = self.settings.number(Number::MaxMemory).unsigned_abs();
-        // The peak spares a node that never was at the limit the locks of its keyspaces.
+        // The peak is checked first, so that a node that was never at the limit does not lock its keyspaces.
         let peak = self.metrics.memory_peak.load(Ordering::Relaxed);
         limit > 0
             && peak.max(self.metrics.memory_at_start()) > limit
@@ -416,7 +417,7 @@ impl Shared {
     pub(crate) fn limit_tracked_keys(&self) {
         if let Ok(most @ 1..) = usize::try_from(self.settings.number(Number::TrackingTableMaxKeys))
         {
-            self.tracking.forget_beyond(most);
+            self.tracking.evict_beyond(most);
         }
     }
 
@@ -449,7 +450,7 @@ impl CoreServer {
         })
     }
 
-    /// Hands messages to all who listen, on all nodes; how many each has reached.
+    /// Publishes messages on all nodes, and returns the number of receivers of each.
     pub(crate) async fn publish(&self, publications: &Publications) -> Counts {
         let (path, pubsub) = (self.shared.message_path(), &self.shared.pubsub);
         self.publisher
@@ -457,7 +458,7 @@ impl CoreServer {
             .await
     }
 
-    /// Whether another core is to serve the connection of that number.
+    /// Whether the connection with this sequence number must move to another core.
     pub(crate) fn is_moved(&self, number: usize) -> bool {
         self.shared.placement.core_of(number) != self.core.index()
     }

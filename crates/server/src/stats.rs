@@ -1,4 +1,4 @@
-//! What a node measures about its clients' calls. The counters here are those of one core. Each has one writer, so that counting costs next to nothing.
+//! Statistics of client commands. Each core has its own counters with a single writer, so that counting is cheap.
 
 mod calls;
 mod errors;
@@ -24,7 +24,7 @@ pub(crate) use calls::{Calls, CommandTotals, Counted, End, Seen};
 pub(crate) use errors::ErrorCounts;
 pub use histogram::Latencies;
 
-/// What one core has counted since the start. Aligned so that no two cores write to one cache line.
+/// One core's counters since the start. Aligned so that no two cores write to one cache line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Stats {
@@ -44,7 +44,7 @@ pub(crate) struct Stats {
 }
 
 impl Stats {
-    /// Commands, bytes that came in and bytes that went out, on all these cores.
+    /// The commands, input bytes and output bytes, summed over these cores.
     pub(crate) fn traffic<'s>(cores: impl Iterator<Item = &'s Stats>) -> [u64; 3] {
         cores.fold([0; 3], |sum, stats| {
             let counters = [&stats.commands, &stats.input_bytes, &stats.output_bytes];
@@ -52,53 +52,53 @@ impl Stats {
         })
     }
 
-    /// So many bytes came from a client.
+    /// Counts one read of `bytes` from a client.
     pub(crate) fn note_input(&self, bytes: usize) {
         add(&self.reads, 1);
         add(&self.input_bytes, bytes as u64);
     }
 
-    /// Replies of that many bytes were sent.
+    /// Counts one write of `bytes` to a client.
     pub(crate) fn note_output(&self, bytes: usize) {
         add(&self.writes, 1);
         add(&self.output_bytes, bytes as u64);
     }
 
-    /// So many of those writes went through io_uring.
+    /// Counts writes that went through io_uring.
     pub(crate) fn note_batched_sends(&self, count: usize) {
         add(&self.batched_writes, count as u64);
     }
 
-    /// Those calls were answered, and each took `nanos`. Returns how many count as commands, with those that an EXEC runs.
+    /// Counts answered calls that took `nanos` each. Returns the number of commands, including those that an `EXEC` ran.
     pub(crate) fn note_calls(&self, calls: &Calls, nanos: u64) -> usize {
         let counted = self.calls.note_calls(calls, nanos);
         add(&self.commands, counted);
         counted as usize
     }
 
-    /// One call was answered.
+    /// Counts one answered call.
     pub(crate) fn note_call(&self, command: Counted, failed: bool, took: Duration) {
         self.calls.note_call(command, failed, took);
         add(&self.commands, 1);
     }
 
-    /// A call was refused before it ran.
+    /// Counts a call that was refused before it ran.
     pub(crate) fn note_rejected_call(&self, command: Counted) {
         self.calls.note_rejected(command);
     }
 
-    /// The keys that reads have found.
+    /// The number of keyspace hits.
     pub(crate) fn hits(&self) -> u64 {
         read(&self.hits)
     }
 
-    /// Reads have looked for keys.
+    /// Counts keyspace hits and misses.
     pub(crate) fn note_lookups(&self, lookups: Lookups) {
         add(&self.hits, lookups.hits);
         add(&self.misses, lookups.misses);
     }
 
-    /// A command got this error.
+    /// Counts an error reply by its code.
     #[cold]
     pub(crate) fn note_error(&self, text: &str) {
         let prefix = text.split(' ').next().unwrap_or_default();
@@ -106,17 +106,17 @@ impl Stats {
         errors.add(prefix, 1);
     }
 
-    /// Forgets the errors, so that other codes can be counted.
+    /// Clears the error counts. Only a limited number of custom error codes is counted, so this also makes room for new ones.
     pub(crate) fn reset_errors(&self) {
         *lock(&self.errors) = ErrorCounts::default();
     }
 
-    /// A connection was accepted.
+    /// Counts an accepted connection.
     pub(crate) fn note_connection(&self) {
         add(&self.connections, 1);
     }
 
-    /// A connection was turned away.
+    /// Counts a refused connection.
     pub(crate) fn note_rejected(&self) {
         add(&self.rejected, 1);
     }
@@ -131,14 +131,14 @@ fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-/// What several cores have counted together.
+/// The sums of the counters of several cores.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Totals {
     /// Calls of commands that ran.
     pub(crate) commands: u64,
-    /// From sockets.
+    /// Reads from sockets.
     pub(crate) reads: u64,
-    /// To sockets.
+    /// Writes to sockets.
     pub(crate) writes: u64,
     pub(crate) batched_writes: u64,
     pub(crate) hits: u64,
@@ -156,8 +156,8 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    /// The sum over all cores.
-    pub(crate) fn of<'s>(cores: impl IntoIterator<Item = &'s Stats>) -> Totals {
+    /// The sum over all cores. [`Totals::calls`], which has a histogram for each command, stays empty unless `with_calls`.
+    pub(crate) fn of<'s>(cores: impl IntoIterator<Item = &'s Stats>, with_calls: bool) -> Totals {
         let mut totals = Totals::default();
         for stats in cores {
             totals.commands += read(&stats.commands);
@@ -174,18 +174,22 @@ impl Totals {
             for (prefix, count) in errors.by_code() {
                 *totals.errors.entry(prefix.clone()).or_default() += count;
             }
-            stats.calls.add_to(&mut totals.calls);
+            if with_calls {
+                stats.calls.add_to(&mut totals.calls);
+            }
         }
         totals
     }
 
     /// Adds the calls that scripts made. They have no time of their own: it counts as that of the script.
-    pub(crate) fn add_script_calls(&mut self, calls: &ScriptCalls) {
+    pub(crate) fn add_script_calls(&mut self, calls: &ScriptCalls, with_calls: bool) {
         for (name, counts) in &calls.commands {
-            let total = self.calls.entry(name).or_default();
-            total.calls += counts.calls;
-            total.failed += counts.failed;
-            total.rejected += counts.rejected;
+            if with_calls {
+                let total = self.calls.entry(name).or_default();
+                total.calls += counts.calls;
+                total.failed += counts.failed;
+                total.rejected += counts.rejected;
+            }
             self.commands += counts.calls;
         }
         for (prefix, count) in &calls.errors {
@@ -193,8 +197,8 @@ impl Totals {
         }
     }
 
-    /// What was added since an earlier time. Counters only grow, but for what is counted in a keyspace, which a
-    /// snapshot from another node replaces.
+    /// The difference from earlier totals. Most counters only grow. Those kept in a keyspace can fall, when a snapshot from another node
+    /// replaces the keyspace, so their subtraction saturates.
     pub(crate) fn since(mut self, earlier: &Totals) -> Totals {
         self.commands = self.commands.saturating_sub(earlier.commands);
         self.reads -= earlier.reads;
@@ -234,7 +238,7 @@ mod tests {
     #[test]
     fn totals_are_the_sum_of_the_cores_since_the_reset() {
         let cores = [Stats::default(), Stats::default()];
-        let get = commands::by_name(b"get").unwrap();
+        let get = engine::by_name(b"get").unwrap();
         let calls = |number| {
             let mut calls = Calls::default();
             for _ in 0..number {
@@ -245,14 +249,14 @@ mod tests {
         cores[0].note_calls(&calls(3), 7000);
         cores[0].note_input(100);
         cores[0].note_error("WRONGTYPE Operation against a key");
-        let reset = Totals::of(&cores);
+        let reset = Totals::of(&cores, true);
         cores[0].note_calls(&calls(1), 1000);
         cores[1].note_calls(&calls(2), 2000);
         cores[0].note_input(10);
         cores[1].note_input(20);
         cores[1].note_error("ERR syntax error");
         cores[0].note_error("ERR");
-        let totals = Totals::of(&cores).since(&reset);
+        let totals = Totals::of(&cores, true).since(&reset);
         assert_eq!((totals.commands, totals.input_bytes), (3, 30));
         assert_eq!(totals.errors, BTreeMap::from([("ERR".to_owned(), 2)]));
         assert_eq!(totals.calls.len(), 1);

@@ -3,6 +3,9 @@
 //! A turn applies commands until their estimated [`cost`] exceeds its allowance, or one needs the disk. The [`Batch`] then stops,
 //! between two commands or inside a script, and a worker finishes it ([`LongApply`](crate::LongApply)). The resulting state and
 //! replies do not depend on where it stopped.
+//!
+//! A command *halts* if it has no effect and returns a `Halt`, so that the client's node sends it again. A *step* is a unit of work of a
+//! few nanoseconds, as counted by a `Meter`.
 
 mod logged_read;
 
@@ -10,20 +13,21 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::{Db, Feature, ShardId, Timestamp};
-use commands::cold_reads::known_effort;
-use commands::cross::{self, Guard, Halt};
-use commands::log::{BatchHeader, decode, decode_logged};
-use commands::transaction::{self, EXEC, NOT_RUN, ReadBudget};
-use commands::transient::SHORT_OF_MEMORY;
-use commands::watch::Watch;
-use commands::{
+use engine::cold_reads::known_effort;
+use engine::cross::{self, Guard, Halt};
+use engine::log::{BatchHeader, decode, decode_logged};
+use engine::returned::may_hold_data;
+use engine::transaction::{self, EXEC, NOT_RUN, ReadBudget};
+use engine::transient::SHORT_OF_MEMORY;
+use engine::watch::Watch;
+use engine::{
     Applied, Command, Flags, Handler, Meter, ReadContext, Reply, Scripting, SuspendedScript,
     Traits, WriteContext, apply, attempt_script, cold, cost, eviction, transient,
 };
 use keyspace::indexes;
 use keyspace::{
-    ALL_CHANGED, Budget, Class, Classes, Keyspace, Located, Lookups, NoTouch, Notice, ShardState,
-    Sought, tier,
+    ALL_CHANGED, Budget, Class, Keyspace, Located, Lookups, NoTouch, Notice, PrefetchKey,
+    ShardState, tier,
 };
 use raft::eraftpb::Entry;
 
@@ -33,26 +37,28 @@ use crate::origins::Forwarded;
 use crate::recovery::SlowEntries;
 use crate::request::{Access, Commands, Request, Response};
 
-/// At most this many expired keys, and as many hash fields, go with one entry, so that applying it stays short; or twice as
-/// many as it has commands and new field expiries, so that no more can come than go.
+/// One entry sweeps at most this many expired keys, and as many hash fields, so that applying it stays short. For a large entry, the limit
+/// is instead twice the number of its commands and new field expiries, so that sweeping keeps up with the writes.
 const SWEEP_LIMIT: usize = 256;
 
-/// Budgets count flushed data as gone. Once an entry has added this much after a flush, it frees that data itself.
+/// Memory budgets count flushed data as freed. Once an entry has added this much after a flush, it frees the flushed data at once.
 const REFILL_BYTES: usize = 16 << 20;
 
-/// From format 3 on, the writes of clients halt once the replies to the earlier ones of their entry take this much, or an eighth of
-/// the longest string. No reply of a write is dropped then: it may be all that is left of what the write removed.
+/// From format 3 on, client writes halt once the replies to the earlier writes of their entry exceed this size, or an eighth of the maximum
+/// string size if that is less. Halting bounds the memory without dropping the reply to a write that has run: that reply may be the only
+/// copy of the data that the write removed. From format 5 on, the replies of the entries that were in flight with it count too.
 const WRITTEN_REPLY_BYTES: usize = 64 << 20;
-/// Shorter replies do not count towards that, so that the state does not depend on the wording of errors.
+/// Replies up to this size do not count towards [`WRITTEN_REPLY_BYTES`], so that the state does not depend on the wording of errors.
 const SHORT_REPLY_BYTES: usize = 512 + 64;
 
-/// They also halt once the earlier ones have taken this many steps, so that other requests get their turn. So do the reads of a request.
+/// Client writes also halt once the earlier writes of their entry have taken this many steps, so that other requests can run. The same
+/// limit applies to the reads of a request.
 pub(crate) const ENTRY_STEPS: u64 = 100_000_000;
 
-/// Calls of fewer steps are not added up. The size of an entry bounds their sum.
+/// Calls of at most this many steps do not count towards [`ENTRY_STEPS`]. The size of an entry bounds their sum.
 const SHORT_STEPS: u64 = 256;
 
-/// The indexes follow one entry for at most so many steps, about 0.3 s. The rest is left to their upkeep, between other requests.
+/// The most steps (about 0.3 s) that one entry spends on updating search indexes. The rest is done in the background, between requests.
 const INDEX_STEPS: u64 = 30_000_000;
 
 /// The allowance with which a batch never stops.
@@ -63,10 +69,6 @@ pub(crate) const UNLIMITED: usize = usize::MAX;
 pub(crate) struct ApplyQueue {
     entries: VecDeque<Entry>,
     bytes: usize,
-    /// A worker is finishing the entry before them.
-    pub(crate) is_suspended: bool,
-    /// The events that blocked clients wait for.
-    pub(crate) heeded: Classes,
     /// The last entry that the log had at startup, until it is applied.
     recovered: u64,
 }
@@ -107,8 +109,8 @@ impl ApplyQueue {
         size_of::<Entry>() + entry.data.len()
     }
 
-    /// Drops the notifications of recovered entries, which may have been sent before the restart. Once all of those are
-    /// applied, invalidates the keys that clients have cached from stale reads.
+    /// Drops the notifications of the entries that were in the log at startup, because they may have been sent before the restart. Once all
+    /// those entries are applied, invalidates the keys that clients have cached from stale reads.
     pub(crate) fn drop_repeated_notices(
         &mut self,
         applied: u64,
@@ -119,25 +121,25 @@ impl ApplyQueue {
         if self.recovered == 0 {
             return;
         }
-        // A new leader may have replaced the last ones.
+        // A new leader may have replaced the last recovered entries.
         self.recovered = self.recovered.min(last_index);
         effects.notices.retain(|(index, _)| *index > self.recovered);
         effects.skipped = effects.skipped.max(applied.min(self.recovered));
         if applied >= self.recovered {
-            tell_all_changed(std::mem::take(&mut self.recovered), keyspace, effects);
+            invalidate_all_keys(std::mem::take(&mut self.recovered), keyspace, effects);
         }
     }
 }
 
-/// Tells those who have copies of keys, if there are any, that all may be others now.
-pub(crate) fn tell_all_changed(index: u64, keyspace: &Keyspace, effects: &mut Effects) {
+/// Invalidates all keys for the clients that cache keys, if there are such clients.
+pub(crate) fn invalidate_all_keys(index: u64, keyspace: &Keyspace, effects: &mut Effects) {
     if keyspace.events.wanted().contains(Class::Flushed) {
-        tell_all(index, ALL_CHANGED, effects);
+        notify_all_keys(index, ALL_CHANGED, effects);
     }
 }
 
-/// Tells those who have copies of keys of something that concerns all of them.
-pub(crate) fn tell_all(index: u64, event: &'static str, effects: &mut Effects) {
+/// Emits a notification that concerns all keys, for the clients that cache keys.
+pub(crate) fn notify_all_keys(index: u64, event: &'static str, effects: &mut Effects) {
     let notice = Notice {
         class: Class::Flushed,
         event,
@@ -165,7 +167,7 @@ pub(crate) fn replay(
             batch.run(bytes, std::iter::empty(), &mut allowance, keyspace, effects)
         })
     };
-    if run(&mut batch, commands::SHORT_BYTES).is_none() {
+    if run(&mut batch, engine::SHORT_BYTES).is_none() {
         slow(&batch.applying(shard, bytes), &mut || {
             run(&mut batch, UNLIMITED).expect("the allowance is unlimited");
         });
@@ -190,41 +192,46 @@ pub(crate) struct Batch {
     index: u64,
     /// The number of commands that have run.
     position: u64,
-    /// The encoded length of the others.
+    /// The encoded length of the remaining commands.
     left_bytes: usize,
     /// The unanswered requests that the entry was made of; none on a replica that did not propose it.
     requests: VecDeque<Request>,
-    /// The number of forwarded requests that are answered.
+    /// How many of the `forwarded` requests that `Batch::run` takes have had their replies computed. A resumed batch skips those.
     learnt: usize,
-    /// The request in which the batch stopped.
+    /// The partial replies of the request in which the batch stopped.
     answer: Option<Answer>,
     /// The next command, if that is a script that has run in part.
     script: Option<SuspendedScript>,
     /// The data size after a flush in this entry, while its memory is not yet freed.
     flushed_to: Option<usize>,
     guard: Guard,
-    /// See [`WRITTEN_REPLY_BYTES`].
+    /// The size of the replies to the entry's logged commands so far, except short ones. Beyond `reply_limit`, client writes halt.
     written_reply_bytes: usize,
-    /// The writes of clients halt: the shard's time is wrong, or a script has halted for its trial or a call
-    /// [has exceeded a limit](transient::halts_entry), and they may be of its pipeline, or the entry has become too long.
+    /// The same for the entries that were in flight when this one was proposed. It halts only a command that may return data, and those behind it.
+    earlier_reply_bytes: usize,
+    /// Whether the remaining client writes of the entry halt. That happens while the shard's time, which a wrong clock has pushed far into
+    /// the future, has yet to be set back. It happens once the entry has reached `ENTRY_STEPS`, or the limit on the bytes of values that
+    /// writes may have to load from disk and spill again. It also happens after a script has halted because it is long and must first run
+    /// as a `Trial` on the leader, or a call [has exceeded a limit](transient::halts_entry), because the later writes may belong to the
+    /// same pipeline.
     is_halted: bool,
-    /// The memory of the replies to the reads of earlier requests. They all exist at once.
+    /// The memory of the replies to the reads of earlier requests, which are all held at the same time.
     read_reply_bytes: usize,
-    /// See [`ENTRY_STEPS`]: those of the logged commands, and those of the reads that only this replica runs.
+    /// The steps of the logged commands, and of the reads that only this replica runs. [`ENTRY_STEPS`] limits each.
     logged_steps: u64,
     read_steps: u64,
-    /// What is left of [`INDEX_STEPS`].
+    /// The unused part of [`INDEX_STEPS`].
     index_steps: u64,
-    /// The request that is being answered does not touch the keys that it reads.
+    /// Whether the reads of the current request leave the access times of their keys unchanged.
     no_touch: bool,
-    /// That of the job that runs it.
+    /// If a job runs this batch, the handle through which the shard can inspect and kill its scripts.
     pub(crate) watch: Option<Watch>,
 }
 
 /// The replies to a request so far.
 #[derive(Default)]
 struct Answer {
-    /// The number of its commands that have run, and the encoded length of the reads among them.
+    /// The number of the request's commands that have run, and the encoded length of the reads among them.
     done: usize,
     read_bytes: usize,
     replies: Vec<Reply<'static>>,
@@ -235,13 +242,13 @@ struct Answer {
 /// Decodes the commands of an entry several at a time, so that their keys are prefetched together.
 struct Decoder<'e> {
     index: u64,
-    /// Those that are not decoded yet.
+    /// The commands that are not decoded yet.
     bytes: &'e [u8],
     decoded: Vec<Decoded>,
-    /// For each of them, the key that it will most likely look up.
+    /// For each decoded command, the key that it will most likely look up.
     located: [Located<'e>; DECODE_AT_ONCE],
     next: usize,
-    /// The arguments of all that are decoded.
+    /// The arguments of all decoded commands.
     args: Vec<&'e [u8]>,
 }
 
@@ -249,15 +256,15 @@ struct Decoded {
     command: &'static Command,
     db: Db,
     args: Range<usize>,
-    /// The encoded length of the commands after it.
+    /// The encoded length of the commands after this one.
     left_bytes: usize,
 }
 
-/// So many commands are decoded together.
+/// The number of commands that are decoded together.
 const DECODE_AT_ONCE: usize = Keyspace::PREFETCHED;
 
 impl Batch {
-    /// The keyspace is at the time of the entry from then on.
+    /// Decodes the header of an entry, and advances the keyspace to the entry's time.
     pub(crate) fn begin(
         index: u64,
         mut bytes: &[u8],
@@ -268,12 +275,8 @@ impl Batch {
             .unwrap_or_else(|error| panic!("log entry {index} cannot be applied: {error}"));
         header.begin(keyspace);
         keyspace.set_budget(header.budget);
-        // The stamp may have expired documents, and the entry may have a search.
-        follow_indexes(
-            &mut { commands::SHORT_BYTES },
-            &mut { INDEX_STEPS },
-            keyspace,
-        );
+        // The new time may have expired indexed documents, and the entry may contain a search.
+        follow_indexes(&mut { engine::SHORT_BYTES }, &mut { INDEX_STEPS }, keyspace);
         keyspace.metrics.audited = requests.is_empty().then(Vec::new);
         Batch {
             header,
@@ -287,6 +290,7 @@ impl Batch {
             flushed_to: None,
             guard: Guard::default(),
             written_reply_bytes: 0,
+            earlier_reply_bytes: keyspace.recent_replies.bytes(header.in_flight.into()),
             is_halted: keyspace.is_ahead(keyspace.stamp()) || keyspace.has_rewritten_enough(),
             read_reply_bytes: 0,
             logged_steps: 0,
@@ -297,9 +301,11 @@ impl Batch {
         }
     }
 
-    /// Runs the remaining commands, with which `payload` ends; `None` if `allowance` runs out first.
+    /// Runs the remaining commands, which are at the end of `payload`. Returns `None` if `allowance` runs out first.
     ///
-    /// `forwarded` lists requests of the entry in order. Their replies go to [`Effects::kept`] or [`Effects::learnt`].
+    /// `forwarded` lists, in order, those requests of the entry that were forwarded to the leader and whose replies this replica computes
+    /// too. Each has the number of the entry's commands that precede it. The replies go to [`Effects::kept`] if all replicas must keep them
+    /// for the forwarding node, and otherwise to [`Effects::learnt`], for this node's own clients.
     pub(crate) fn run<'c>(
         &mut self,
         payload: &[u8],
@@ -322,7 +328,7 @@ impl Batch {
         })
     }
 
-    /// Names the entry, whose commands end `payload`.
+    /// Describes the entry for crash reports. Its commands are at the end of `payload`.
     pub(crate) fn applying(&self, shard: ShardId, payload: &[u8]) -> Applying {
         Applying::new(
             shard,
@@ -331,7 +337,8 @@ impl Batch {
         )
     }
 
-    /// As [`Batch::run`], without the end of the entry, which no undo log covers.
+    /// As [`Batch::run`], but without the cleanup at the end of the entry. A `Trial`, which may have to undo the entry, uses this because
+    /// the undo log cannot reverse that cleanup.
     #[inline]
     pub(crate) fn run_commands<'c>(
         &mut self,
@@ -395,7 +402,7 @@ impl Batch {
         Some(())
     }
 
-    /// Runs the commands of a request, which are next, with the reads among them.
+    /// Runs the next request: its writes from the entry, and its reads between them.
     fn answer(
         &mut self,
         commands: &Commands,
@@ -422,7 +429,8 @@ impl Batch {
         let last_write = commands.order.iter().rposition(|it| *it == Access::Write);
         for (done, access) in commands.order.iter().enumerate().skip(answer.done) {
             let full = answer.reply_bytes > Response::LIMIT_BYTES;
-            // A read that is sent again would see the writes that follow it.
+            // A read that precedes a write of its request is pinned: it must not halt, because it would see that write if it were sent
+            // again.
             let is_pinned =
                 *access == Access::Read && Some(done) < last_write && !self.halts_writes();
             let reply = match access {
@@ -497,20 +505,23 @@ impl Batch {
     fn finish(&self, keyspace: &mut ShardState, effects: &mut Effects) {
         effects.discarded.extend(keyspace.keep_pinned());
         keyspace.history = self.header.extend_history(keyspace.history);
+        if self.header.format.has(Feature::SharedReplyLimit) {
+            (keyspace.recent_replies).push(self.written_reply_bytes, self.header.in_flight.into());
+        }
         let scheduled = self.position as usize + keyspace.take_scheduled_fields();
         keyspace.sweep(SWEEP_LIMIT.max(2 * scheduled));
         keyspace.enforce_budget(0, !self.header.seed);
         keyspace.set_budget(Budget::UNLIMITED);
         keyspace.reset_format();
         follow_indexes(
-            &mut { commands::SHORT_BYTES },
+            &mut { engine::SHORT_BYTES },
             &mut { self.index_steps },
             keyspace,
         );
         effects.discarded.extend(keyspace.take_discarded());
         let mut notices = keyspace.events.take();
         if !notices.is_empty() {
-            commands::messages::end_entry(keyspace, self.index, &mut notices);
+            engine::messages::end_entry(keyspace, self.index, &mut notices);
             effects.notices.push((self.index, notices));
         }
     }
@@ -522,17 +533,19 @@ impl Batch {
                 && self.header.format.has(Feature::ResultBudgets)
     }
 
-    /// See [`WRITTEN_REPLY_BYTES`].
+    /// The total size of the replies to the entry's logged commands beyond which its remaining client writes halt.
     fn reply_limit(&self) -> usize {
         WRITTEN_REPLY_BYTES.min(self.header.budget.string_bytes / 8)
     }
 
-    /// Adds the work of a logged call that has `spent` so many steps.
+    /// Counts the work of a logged call towards [`ENTRY_STEPS`]. `spent` is the number of steps that it was charged against
+    /// `request-max-steps`.
     fn count_steps(&mut self, command: &Command, meter: &Meter, spent: u64) {
-        // Scripts pay for the counted steps, so all replicas count the same for what a script may call.
+        // The meter's general step count may be used only if all replicas agree on it. They do for the commands that scripts may call,
+        // because a script is charged that count.
         let is_agreed = self.header.format.has(Feature::WorkLimit)
             && !command.spec.flags.contains(Flags::NOSCRIPT)
-            && commands::by_id(command.id).is_some();
+            && engine::by_id(command.id).is_some();
         let steps = spent.max(if is_agreed { meter.steps() } else { 0 });
         if steps > SHORT_STEPS {
             self.logged_steps = self.logged_steps.saturating_add(steps);
@@ -540,7 +553,8 @@ impl Batch {
         }
     }
 
-    /// Runs the next command. `reads` is for [`transaction::run_sliced`].
+    /// Runs the next command. `reads` is the reply budget of the command's request, or `None` if this replica does not compute that
+    /// request's replies. It is passed to [`transaction::run_sliced`].
     fn apply_next(
         &mut self,
         decoder: &mut Decoder<'_>,
@@ -571,6 +585,10 @@ impl Batch {
         .with(scripting);
         let args = &decoder.args[args.clone()];
         if self.script.is_none() {
+            if self.earlier_reply_bytes > 0 && may_hold_data(command, args) {
+                self.is_halted |=
+                    self.earlier_reply_bytes + self.written_reply_bytes > self.reply_limit();
+            }
             let again = || {
                 (self.halts_writes() && cross::is_batched(command, args)).then(|| {
                     let is_ahead = keyspace.is_ahead(keyspace.stamp());
@@ -667,7 +685,8 @@ impl Batch {
     }
 }
 
-/// Runs a call other than `EXEC`. Without `has_reads`, it skips the reads of a transaction across shards.
+/// Runs a call other than `EXEC`. `has_reads` is false if this replica does not answer the client. The reads of a cross-shard transaction
+/// are then skipped.
 #[inline(always)]
 fn run_logged(
     keyspace: &mut ShardState,
@@ -682,7 +701,7 @@ fn run_logged(
     }
 }
 
-/// Brings the search indexes up to date, and deducts that from `allowance` and `left`. What they do not cover is left for later.
+/// Updates the search indexes, and deducts the work from `allowance` and `left`. Work beyond either limit is left for later.
 #[inline(always)]
 fn follow_indexes(allowance: &mut usize, left: &mut u64, keyspace: &mut ShardState) {
     /// The cost of one step of the query engine.
@@ -696,7 +715,8 @@ fn follow_indexes(allowance: &mut usize, left: &mut u64, keyspace: &mut ShardSta
     }
 }
 
-/// Deducts the cost of a call, which has so many `bytes`, from `allowance`; `None` if that is too small, or if the call needs the disk.
+/// Deducts the cost of a call with an encoded size of `bytes` from `allowance`. Returns `None` if the allowance is too small, or if the
+/// call needs the disk.
 #[inline(always)]
 fn charge(
     allowance: &mut usize,
@@ -745,9 +765,9 @@ impl Decoder<'_> {
     }
 }
 
-/// The first key of a command, as far as that is told without effort. Otherwise its name stands in, which does no harm.
+/// The first key of a command, if it is cheap to find. Otherwise the command's name is prefetched instead, which is harmless.
 #[inline(always)]
-fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a, 'e> {
+fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> PrefetchKey<'a, 'e> {
     let (db, key, next) = if command.id == EXEC.id
         && let Some((db, key)) = transaction::first_key(args)
     {
@@ -758,19 +778,21 @@ fn sought<'a, 'e>(command: &Command, db: Db, args: &'a [&'e [u8]]) -> Sought<'a,
             _ => (db, args[0], &[][..]),
         }
     };
-    Sought { db, key, next }
+    PrefetchKey { db, key, next }
 }
 
-/// Whether a request that only reads ends before this command, after so many steps. Its coordinator sends the rest again.
+/// Whether a read-only request that has taken `steps` must stop before the `next` command. Its coordinator then sends the remaining
+/// commands again.
 #[inline]
-pub(crate) fn has_worked_enough(steps: u64, next: &Command, keyspace: &ShardState) -> bool {
+pub(crate) fn exceeds_step_limit(steps: u64, next: &Command, keyspace: &ShardState) -> bool {
     steps > ENTRY_STEPS
-        && (commands::by_id(next.id).is_some() || cross::runs_script(&next.spec))
+        && (engine::by_id(next.id).is_some() || cross::runs_script(&next.spec))
         && keyspace.logged_format().has(Feature::ResultBudgets)
 }
 
-/// The replies to a request that only reads; none if all that it may look at is more than `short_bytes`, from which
-/// it is taken otherwise. With [`UNLIMITED`] there are always replies. Without spare memory, the only one is [`SHORT_OF_MEMORY`].
+/// Runs a read-only request, and deducts the bytes that it may examine from `short_bytes`. Returns `None` if they exceed `short_bytes`,
+/// which never happens with [`UNLIMITED`]. If the node lacks the spare memory for one of the replies, returns [`SHORT_OF_MEMORY`] as the
+/// only reply.
 pub(crate) fn read_all(
     commands: &Commands,
     keyspace: &ShardState,
@@ -789,7 +811,7 @@ pub(crate) fn read_all(
             break;
         }
         let (command, db) = decode_read(&mut reads, &mut args);
-        if has_worked_enough(steps, command, keyspace) {
+        if exceeds_step_limit(steps, command, keyspace) {
             break;
         }
         charge_read(short_bytes, command, &args, keyspace, db)?;
@@ -809,12 +831,12 @@ pub(crate) fn read_all(
         steps += meter.work();
         replies.push(reply);
     }
-    // Copying a reply is faster than looking at data, but the replies of a turn exist all at once.
+    // Copying a reply is faster than examining data, but replies count too, because those of a turn are all in memory at the same time.
     *short_bytes = short_bytes.saturating_sub(reply_bytes / 4);
     Some(replies)
 }
 
-/// Deducts the effort of a read from `short_bytes`; `None` if that is too small.
+/// Deducts the bytes that a read may examine from `short_bytes`. Returns `None` if they exceed it.
 #[inline]
 pub(crate) fn charge_read(
     short_bytes: &mut usize,
@@ -823,19 +845,20 @@ pub(crate) fn charge_read(
     keyspace: &ShardState,
     db: Db,
 ) -> Option<()> {
-    // Only what looks at data may have to join the slow reads. Otherwise a lock queue would advance by one holder per slow read.
+    // A read that examines no values, such as a check of the locks, never counts as long. Otherwise it would queue behind long reads, and
+    // the queue for a lock would advance by only one transaction per long read.
     if *short_bytes != UNLIMITED
         && !cross::protocol::reads_no_values(command)
         && cross::blocked(keyspace, command, args).is_none()
     {
         let left = Some(*short_bytes).filter(|left| *left > 0)?;
-        let effort = commands::effort(&command.spec, args, keyspace, db);
+        let effort = engine::effort(&command.spec, args, keyspace, db);
         *short_bytes = left.checked_sub(effort)?;
     }
     Some(())
 }
 
-/// How many bytes of the data they may look at.
+/// The number of bytes of data that the reads may examine.
 pub(crate) fn effort(commands: &Commands, keyspace: &ShardState) -> usize {
     let mut reads: &[u8] = &commands.reads;
     let (mut args, mut bytes) = (Vec::new(), 0_usize);
@@ -846,13 +869,14 @@ pub(crate) fn effort(commands: &Commands, keyspace: &ShardState) -> usize {
     bytes
 }
 
-/// Whether what they would read hangs on whose clock judges expiry, so that an entry must judge it.
-pub(crate) fn hang_on_clock(commands: &Commands, keyspace: &Keyspace, now: Timestamp) -> bool {
+/// Whether the reads would give another result if expiry were judged at `now` instead of at the time of the last entry. If so, they must
+/// wait for a new entry, because only an entry's timestamp may decide that a key has expired.
+pub(crate) fn depend_on_clock(commands: &Commands, keyspace: &Keyspace, now: Timestamp) -> bool {
     let mut reads: &[u8] = &commands.reads;
     let mut args = Vec::new();
     while !reads.is_empty() {
         let (command, db) = decode_read(&mut reads, &mut args);
-        if commands::hangs_on_clock(command, &args, keyspace, db, now) {
+        if engine::depends_on_clock(command, &args, keyspace, db, now) {
             return true;
         }
     }

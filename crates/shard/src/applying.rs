@@ -1,11 +1,11 @@
-//! Names the entry that is being applied, for a driver that wants to know after a crash. No result depends on it.
+//! Identifies the entry that is being applied, for crash reports. No result depends on this module.
 
 use std::cell::Cell;
 
 use base::ShardId;
-use commands::log::decode_logged;
+use engine::log::decode_logged;
 
-/// [`Applying::commands`] looks at this many commands, and names this many different ones.
+/// [`Applying::commands`] is built from at most `LOOKED_AT` commands, and has at most `NAMED` distinct names.
 const LOOKED_AT: usize = 1000;
 const NAMED: usize = 8;
 
@@ -16,9 +16,9 @@ thread_local! {
 /// An entry that is partly applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applying {
-    /// Its shard.
+    /// The entry's shard.
     pub shard: ShardId,
-    /// Its log index.
+    /// The entry's log index.
     pub index: u64,
     /// The names of the commands that are still to run, as far as they are known.
     pub commands: String,
@@ -51,7 +51,7 @@ impl Applying {
     }
 }
 
-/// Runs commands of an entry.
+/// Runs commands of an entry, and meanwhile records the entry for [`Applying::on_this_thread`].
 #[inline]
 pub(crate) fn within<R>(shard: ShardId, index: u64, run: impl FnOnce() -> R) -> R {
     CURRENT.set(Some((shard, index)));

@@ -2,15 +2,18 @@
 //!
 //! Raft's majority rule assumes that a voter still has every entry that it acknowledged. A candidate therefore holds
 //! granted votes here, and passes them to Raft only when one of the rules of [`Ballot::is_won`] is met.
+//!
+//! A voter is *suspect* if it may have lost entries that it acknowledged, and *intact* otherwise.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many election timeouts a majority of suspects waits for the other voters, which may have the lost entries.
+/// If a majority has voted but too few of those voters are intact, the candidate waits this many election timeouts for the other voters,
+/// which may have the lost entries.
 const MAJORITY_WAIT: u32 = 40;
-/// After this many, a voter whose machine did not reboot counts as intact.
+/// After this many election timeouts, a suspect voter whose machine did not reboot counts as intact.
 const CRASH_WAIT: u32 = 240;
-/// A reachable voter campaigns several times within this many.
+/// A reachable voter campaigns several times within this many election timeouts.
 const RECENT: u32 = 4;
 
 /// How a process with unsynced records ended.
@@ -22,17 +25,18 @@ pub enum Outage {
     PowerLoss,
 }
 
-/// A replica may have lost entries that it acknowledged.
+/// Records that a replica may have lost entries that it acknowledged. Such a replica is called *suspect*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspicion {
-    /// The last term in which it may have acknowledged them.
+    /// The last term in which the replica may have acknowledged such entries.
     pub term: u64,
-    /// The cause.
+    /// How the replica's process ended.
     pub outage: Outage,
 }
 
 impl Suspicion {
-    /// The context of a Raft message: the term, little-endian, then 1 after a power loss or else 0.
+    /// Encodes the suspicion for the `context` of this replica's vote and append responses: the term, little-endian, then 1 after a power
+    /// loss or else 0.
     pub(crate) fn encode(self) -> Vec<u8> {
         [
             &self.term.to_le_bytes()[..],
@@ -52,9 +56,9 @@ impl Suspicion {
     }
 }
 
-/// Measures how long something has kept recurring.
+/// Measures for how long an event has kept recurring.
 #[derive(Debug, Default)]
-pub(crate) struct Streak(Option<(Duration, Duration)>);
+struct Streak(Option<(Duration, Duration)>);
 
 impl Streak {
     fn extend(&mut self, now: Duration, election: Duration) -> Duration {
@@ -63,20 +67,15 @@ impl Streak {
         self.0 = Some((first, now));
         now.saturating_sub(first)
     }
-
-    /// Notes an occurrence, and returns whether they have gone on for as long as a majority of suspects waits.
-    pub(crate) fn has_lasted(&mut self, now: Duration, election: Duration) -> bool {
-        self.extend(now, election) >= MAJORITY_WAIT * election
-    }
 }
 
 /// The granted votes of one round, the candidate's own included.
 #[derive(Debug, Default)]
 pub(crate) struct Ballot {
-    /// The term, and whether it is the pre-vote.
+    /// The term of the election, and whether this round is its pre-vote.
     round: (u64, bool),
     grants: BTreeMap<u64, Option<Outage>>,
-    /// Rounds with a majority that was not enough.
+    /// Tracks the rounds that had a majority, but too few intact voters.
     blocked: Streak,
     outranked_until: Duration,
 }
@@ -94,12 +93,12 @@ impl Ballot {
         self.grants.insert(voter, outage);
     }
 
-    /// A candidate with a newer log is reachable. It would lose less.
+    /// Notes that a candidate with a newer log is reachable. Electing that candidate would lose fewer entries.
     pub(crate) fn outranked(&mut self, now: Duration, election: Duration) {
         self.outranked_until = now + RECENT * election;
     }
 
-    /// Whether the votes suffice in a shard of so many voters.
+    /// Whether the votes suffice in a shard with that number of voters.
     pub(crate) fn is_won(&mut self, voters: usize, now: Duration, election: Duration) -> bool {
         let [intact, crashed, lost_power] = [None, Some(Outage::Crash), Some(Outage::PowerLoss)]
             .map(|kind| self.grants.values().filter(|it| **it == kind).count());

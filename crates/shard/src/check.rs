@@ -1,21 +1,24 @@
 //! One replica's part in a consistency check.
 //!
-//! The leader logs a begin, steps and an end. Every replica applies them between the same commands, so replicas with
-//! equal state get equal digests. The progress is in memory only: a replica that restarts or installs a snapshot
-//! during a check has no result for it. Comparing the results is left to the node.
+//! The leader logs a begin entry, step entries and an end entry. Every replica applies them between the same commands, so replicas with
+//! equal states get equal digests. The progress is only in memory: a replica that restarts or installs a snapshot during a check has no
+//! result for it. The `node` crate compares the results.
 
 use base::layout::{Last, Layout, Plain};
 use base::{Feature, Format, layout, tagged};
+use cluster_map::ReplicaDigest;
 use keyspace::{ShardState, StateDigest};
-use meta::ReplicaDigest;
 
-/// An entry of a consistency check. Format 2 and later. All but the end have the number of bytes to hash.
+use crate::entry;
+use crate::raft_node::RaftNode;
+
+/// An entry of a consistency check, from format 2 on. Each variant except `End` has the number of bytes to hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CheckEntry {
     Begin(u32),
     Step(u32),
     End,
-    /// Begins a [digest of hashes](StateDigest::of_hashes). Format 4 and later.
+    /// As `Begin`, but values that can spill to disk contribute their hashes to the digest instead of their bytes. Format 4 and later.
     BeginHashes(u32),
 }
 
@@ -31,7 +34,7 @@ impl CheckEntry {
     }
 }
 
-/// Asks a leader for a consistency check. Repeating it starts no second one.
+/// Asks a leader for a consistency check. Repeating the request does not start a second check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckRequest {
     /// The check must begin after this log index.
@@ -45,9 +48,9 @@ layout!(CheckRequest { after, step_bytes });
 /// The check in progress, and the result of the last one.
 #[derive(Default)]
 pub(crate) struct Check {
-    pub(crate) requested: Option<CheckRequest>,
+    requested: Option<CheckRequest>,
     /// Term and index of the last check entry that was proposed here.
-    pub(crate) proposed: (u64, u64),
+    proposed: (u64, u64),
     running: Option<Running>,
     last: Option<ReplicaDigest>,
 }
@@ -60,8 +63,30 @@ struct Running {
 }
 
 impl Check {
-    /// The entry for a leader to propose, once its previous one is applied.
-    pub(crate) fn next_entry(&mut self, format: Format) -> Option<CheckEntry> {
+    /// Notes a request, unless one for a later index is waiting.
+    pub(crate) fn request(&mut self, request: CheckRequest) {
+        if self
+            .requested
+            .is_none_or(|other| other.after <= request.after)
+        {
+            self.requested = Some(request);
+        }
+    }
+
+    /// Proposes the next entry of the check, once the previous one is applied. `applied` is the term and index of the last applied entry.
+    pub(crate) fn propose_next(&mut self, raft: &mut RaftNode, applied: (u64, u64)) {
+        if self.proposed <= applied
+            && let Some(next) = self.next_entry(raft.format())
+        {
+            let mut data = vec![entry::CHECK];
+            next.encode(&mut data);
+            if raft.propose(Vec::new(), data).is_ok() {
+                self.proposed = (raft.term(), raft.last_index());
+            }
+        }
+    }
+
+    fn next_entry(&mut self, format: Format) -> Option<CheckEntry> {
         let begun = self.running.as_ref().map(|running| running.begin);
         let begun = begun.or(self.last.map(|last| last.begin));
         let requested = self.requested.take();
@@ -85,7 +110,8 @@ impl Check {
             CheckEntry::Step(_) => self.running.as_ref().is_some_and(|it| it.reads_values),
             _ => false,
         };
-        // A check from before an upgrade would block on the disk. The next one takes hashes.
+        // A check that began with `CheckEntry::Begin` reads all values. With tiering that would block on the disk, so the check is dropped.
+        // The next check uses stored hashes.
         if reads_values && keyspace.tier.is_on() {
             self.running = None;
             return;

@@ -1,46 +1,46 @@
-//! Who a replica is, and the times that it goes by.
+//! The identity and the timeouts of a replica.
 
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
 
-/// What a shard is told when it starts.
+/// The configuration of a replica, fixed at its start.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// Which shard this is.
+    /// The id of the shard.
     pub shard: ShardId,
-    /// Which replica of it. Never used before for another copy.
+    /// The id of this replica. An id is never reused for another copy.
     pub replica: ReplicaId,
-    /// Where the replica is.
+    /// The node that holds this replica.
     pub node: NodeId,
-    /// How often a leader is heard from.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// The least time without a leader after which another is elected; several heartbeats.
+    /// The election timeout: the minimum time without a leader before an election. It is several heartbeat intervals.
     pub election: Duration,
-    /// So long after this replica was deposed those who wait for its entries are told that what became of
-    /// them is uncertain, unless that is known before.
+    /// How long a replica that cannot commit waits for the outcome of its proposals, before it reports them as uncertain.
     pub patience: Duration,
-    /// What election timeouts are drawn from. Replicas of a shard need different ones.
+    /// The seed for randomized election timeouts. The replicas of a shard need different seeds.
     pub seed: u64,
     /// Whether a leader may read under a lease, which trusts the clocks. Otherwise a majority confirms each read.
     pub lease: bool,
 }
 
 impl Config {
-    /// When the next heartbeat after `now` is due. All that a node leads beats in the same moments, so that what it has for
-    /// another node, and what that answers, travels together.
+    /// The time of the first heartbeat after `now`. All leaders on a node send heartbeats at the same moments, so that their messages to
+    /// another node, and the responses, share packets.
     pub(crate) fn beat_after(&self, now: Duration) -> Duration {
         multiple_after(self.heartbeat, now)
     }
 
-    /// The shortest promise that a leader asks for. Its lease is one and a half heartbeats.
+    /// The shortest [promise](crate::election) that a leader asks for: the time for which a follower refuses its vote to other candidates.
+    /// It gives the leader a lease of at least one and a half heartbeat intervals.
     pub(crate) fn short_promise(&self) -> Duration {
         (self.heartbeat * 5 / 2)
             .max(self.election / 2)
             .min(self.election)
     }
 
-    /// Raft's clock: a tick is a heartbeat.
+    /// The election timeout in Raft ticks. One tick is one heartbeat interval.
     pub(crate) fn election_ticks(&self) -> usize {
         let ticks = self.election.as_micros() / self.heartbeat.as_micros().max(1);
         (ticks as usize).max(2)

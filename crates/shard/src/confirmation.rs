@@ -1,29 +1,31 @@
-//! How a request and a majority's confirmation of its leader come together. See ADR 59.
+//! Lets several requests share one confirmation of their leader by a majority. See ADR 59.
 //!
-//! A commit in a term shows that a majority was still in that term, and so does a confirmed read. Either also confirms the reads that
-//! the same leader has answered before. So the steps of a transaction need no rounds of their own.
+//! A commit in a term shows that a majority was still in that term, and so does a read that a majority has confirmed. Either one also
+//! confirms the reads that the same leader answered earlier. So the reads of a cross-shard transaction need no heartbeat rounds of their
+//! own, if a later request of that transaction is confirmed.
 
-use commands::Reply;
+use engine::Reply;
 
-/// What a request says about the confirmation of its leader. All but [`Confirmation::Own`] need format 5.
+/// How the leader is confirmed for a request. All variants except [`Confirmation::Own`] need format 5.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Confirmation {
-    /// The leader confirms itself.
+    /// The leader obtains a confirmation for this request.
     #[default]
     Own,
-    /// The leader may answer this read unconfirmed. Then its term precedes the replies, and they count only after a later request
-    /// [of that term](Confirmation::Of) has been answered.
+    /// The leader may answer this read without a confirmation. It then puts its term before the replies. The replies are valid only once a
+    /// later request that [requires that term](Confirmation::Of) has been answered.
     Later,
-    /// The leader of this term answers such a read unconfirmed.
+    /// A [`Confirmation::Later`] read that the leader of this term has decided to answer unconfirmed.
     Owed(u64),
-    /// Only a leader of this term takes the request.
+    /// Only the leader of this term may accept the request.
     Of(u64),
-    /// The replica of the node that forwards the request was in this term when it did.
+    /// The forwarding node's own replica was in this term when the node forwarded the request. With at most three voters, that replica and
+    /// the leader of this term can form the majority, so that no heartbeat round is needed.
     SenderIn(u64),
 }
 
 impl Confirmation {
-    /// A kind, and a term in 8 bytes, little-endian. The default is left out.
+    /// Encodes a kind byte, and a term in 8 bytes, little-endian. The default is not encoded.
     pub(crate) fn encode(self) -> Option<[u8; 9]> {
         let (kind, term) = match self {
             Confirmation::Own => return None,

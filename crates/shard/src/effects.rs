@@ -1,67 +1,69 @@
-//! What a shard wants done.
+//! The outputs of a shard, which its driver carries out.
 
 use base::{Db, NodeId, ReplicaId};
 use bytes::Bytes;
-use commands::Reply;
+use cluster_map::{Outcome, Rejected};
+use engine::Reply;
 use keyspace::tier::Fetch;
 use keyspace::{Discarded, Notice, ShardState};
-use meta::{Outcome, Rejected};
 
 use crate::origins::Origin;
 use crate::request::{Refusal, Response, Ticket};
 
-/// A point in the sequence of what a shard wants persisted; later ones are greater.
+/// A position in the sequence of records that a shard has handed out. Later marks are greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Mark(pub(crate) u64);
 
-/// What a shard wants done, gathered over one turn. The driver empties it.
+/// The outputs that a shard collects during one turn. The driver drains them.
 #[derive(Default)]
 pub struct Effects {
     /// Encoded [`wal::Record`]s, to be made durable together and in this order.
     pub records: wal::Records,
-    /// The records count as durable only after a sync, whatever `storage.fsync` says.
+    /// Whether the records count as durable only after a sync, whatever `storage.fsync` says.
     pub must_sync: bool,
-    /// To be handed to [`Shard::persisted`](crate::Shard::persisted) once all records so far are
-    /// durable. Set whenever `records` has grown.
+    /// The mark to pass to [`Shard::persisted`](crate::Shard::persisted) once all records so far are durable. It is set whenever
+    /// `records` has grown.
     pub mark: Option<Mark>,
-    /// The log need not keep the entries of this replica up to that index: they are durable, and in a snapshot that is.
+    /// The log may drop this replica's entries up to that index, because a durable snapshot covers them.
     pub purged: Option<(ReplicaId, u64)>,
-    /// Entries have left work on the search indexes.
+    /// Whether applied entries have left background work for the search indexes.
     pub has_index_work: bool,
-    /// Disk reads that the log needs, for other threads. A turn follows each.
+    /// Disk reads of values that log entries need. The driver runs them on other threads, and takes a turn after each.
     pub fetches: Vec<Fetch>,
-    /// The same for reads outside the log.
+    /// Disk reads of values that read-only requests need, handled in the same way.
     pub read_fetches: Vec<Fetch>,
-    /// Answers for those who wait.
+    /// The responses to requests.
     pub responses: Vec<Response>,
-    /// What became of requests that this node had forwarded to another leader, by their ids: the entries that hold them
-    /// were applied here. The [trace](commands::Traced) of their audited scripts follows the replies.
+    /// The outcomes of requests that this node has forwarded to the leader, computed here as their entries were applied. Each has the
+    /// request's id, its replies, and a [trace](engine::Traced): the encoded actions of its scripts that the audit log must record.
     pub learnt: Vec<(u64, Vec<Reply<'static>>, Vec<u8>)>,
-    /// The replies to [keep](crate::Commands::keep_replies), each with the id that its request confirms, and such a trace; without those in `responses`.
+    /// The replies that every replica must [keep](crate::Commands::keep_replies) for the node that forwarded their request, except those in
+    /// `responses`. Each has the request's origin, the id below which that node no longer needs replies (`Commands::confirmed`), the
+    /// replies, and a trace as in `learnt`.
     pub kept: Vec<(Origin, u64, Vec<Reply<'static>>, Vec<u8>)>,
-    /// A snapshot took the place of entries, or the replica is gone: what was in those entries is not learnt.
+    /// Whether the outcomes of some entries will be missing from `learnt`, because a snapshot has replaced them, or the replica is closed
+    /// or quarantined (its state may differ from the majority's, so its replies are discarded).
     pub passed_over: bool,
-    /// What a flush left behind. Dropping it can take long, so it is best dropped elsewhere.
+    /// Data that a flush has removed. Dropping it can take long, so the driver should do that on another thread.
     pub discarded: Vec<Discarded>,
-    /// States that were replaced or not needed, to be dropped elsewhere too.
+    /// States that were replaced or not needed, which should also be dropped on another thread.
     pub replaced: Vec<ShardState>,
-    /// Messages for the replicas on other nodes, each for [`Shard::step`](crate::Shard::step) there. One
-    /// that is lost does no harm. Each is its two parts joined; the second is empty, or a large entry that the log shares.
+    /// Messages for [`Shard::step`](crate::Shard::step) on other nodes. They may be lost. Each is the concatenation of its two parts, of
+    /// which the second is empty or a large entry that is shared with the log.
     pub messages: Vec<(NodeId, Vec<u8>, Bytes)>,
-    /// What became of changes to the map.
+    /// The outcomes of proposed changes to the cluster map.
     pub changes: Vec<(Ticket, ChangeOutcome)>,
-    /// The map is another one than before.
+    /// Whether the cluster map has changed.
     pub map_changed: bool,
-    /// What keys went through, for each entry by its index, as far as that is wanted.
+    /// The keyspace notifications that clients have subscribed to, by log index.
     pub notices: Vec<(u64, Vec<Notice>)>,
-    /// Entries up to this one have no notices, because a snapshot or a restart came between; 0 for none.
+    /// Entries up to this index have no notifications, because a snapshot or a restart has skipped them; 0 if there are none.
     pub skipped: u64,
-    /// Keys to which something happened that [`Shard::heed`](crate::Shard::heed) asked for.
+    /// The keys that have had a keyspace event of a class that the driver has requested with [`Shard::heed`](crate::Shard::heed).
     pub touched: Vec<(Db, Vec<u8>)>,
-    /// Databases were swapped while keys were heeded, which touches all of them.
+    /// Whether databases were swapped while such events were requested. All keys then count as touched.
     pub swapped: bool,
 }
 
-/// What became of a change to the map: whether it was taken into the log, and if so, whether the map
-/// allowed it.
+/// The outcome of a change to the cluster map. The outer result says whether it was committed, the inner one whether the map accepted it.
 pub type ChangeOutcome = Result<Result<Outcome, Rejected>, Refusal>;

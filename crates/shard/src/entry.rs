@@ -1,22 +1,22 @@
-//! The entries of a shard's log: what their payloads are, here, on disk and on the wire.
+//! The payloads of a shard's log entries, which are the same in memory, on disk and on the wire.
 //!
 //! # Layout of a payload
-//! Nothing at all is a new leader's first entry. Otherwise the first byte tells:
+//! An empty payload is a new leader's first entry. Otherwise the first byte gives the kind:
 //!
-//! | byte | then |
+//! | byte | content |
 //! | --- | --- |
-//! | 1, 2 | a batch of commands: [`commands::log::BatchHeader`], whose format the byte is, and commands |
-//! | 0xB1, 0xB2 | a batch of which other nodes forwarded a part: whose ([`Origins`]), then as above |
+//! | 1, 2 | a batch of commands: an [`engine::log::BatchHeader`], whose format is this byte, and the commands |
+//! | 0xB1, 0xB2 | a batch with forwarded requests: their [`Origins`], then a batch as above |
 //! | 0xC1 | a [`MemberChange`]: kind u8 (1 add learner, 2 promote, 3 remove), replica u64, node u64, little-endian |
-//! | 0xD1 | a [`meta::Change`], encoded; in the log of shard 0 alone |
+//! | 0xD1 | a [`cluster_map::Change`], encoded; in the log of shard 0 alone |
 //! | 0xE1 | a [`CheckEntry`] |
 
 use base::layout::Versioned;
 use base::{NodeId, ReplicaId, Timestamp};
 use bytes::Bytes;
-use commands::cross::handover::must_be_synced;
-use commands::log::BatchHeader;
-use meta::Change;
+use cluster_map::Change;
+use engine::cross::handover::must_be_synced;
+use engine::log::BatchHeader;
 use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use crate::check::CheckEntry;
@@ -27,30 +27,30 @@ const META: u8 = 0xD1;
 pub(crate) const CHECK: u8 = 0xE1;
 const MEMBERS_BYTES: usize = 18;
 
-/// A change of who holds a copy of the shard.
+/// A change of the shard's membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// Another replica is sent the log, and does not vote.
+    /// Adds a replica that receives the log but does not vote.
     AddLearner {
-        /// Never used before.
+        /// The id of the new replica, which must never have been used.
         replica: ReplicaId,
-        /// Where it is.
+        /// The node that holds the new replica.
         node: NodeId,
     },
-    /// A learner votes from now on.
+    /// Makes a learner a voter.
     Promote {
-        /// Which.
+        /// The learner.
         replica: ReplicaId,
     },
-    /// A replica is no longer one.
+    /// Removes a replica from the shard.
     Remove {
-        /// Which.
+        /// The replica to remove.
         replica: ReplicaId,
     },
 }
 
 impl MemberChange {
-    /// The replica that it is about.
+    /// The replica that is added, promoted or removed.
     pub fn replica(&self) -> ReplicaId {
         match *self {
             MemberChange::AddLearner { replica, .. }
@@ -91,7 +91,7 @@ impl MemberChange {
         }
     }
 
-    /// As Raft knows it.
+    /// The change as a raft-rs configuration change.
     pub(crate) fn to_raft(self) -> ConfChange {
         let mut change = ConfChange::default();
         change.set_change_type(match self {
@@ -111,13 +111,12 @@ pub(crate) fn meta_payload(change: &Change) -> Vec<u8> {
     out
 }
 
-/// The change to the map that a payload holds.
+/// Decodes a payload that changes the cluster map; `None` for any other payload.
 pub(crate) fn change_of(payload: &[u8]) -> Option<Change> {
     Change::decode(payload.strip_prefix(&[META])?).ok()
 }
 
-/// What an entry holds. What cannot be read is found out here, since no replica may go on that understands less than
-/// another.
+/// The decoded kind of an entry. A malformed entry causes a panic, because a replica that skipped it would diverge from the others.
 pub(crate) enum Content<'e> {
     /// A new leader's first entry.
     Nothing,
@@ -127,8 +126,10 @@ pub(crate) enum Content<'e> {
     Batch(Origins<'e>, &'e [u8]),
 }
 
+/// Decodes an entry.
+///
 /// # Panics
-/// When a change of members is malformed, or the origins of a batch.
+/// If a membership change, a check entry or the origins of a batch are malformed.
 pub(crate) fn content(entry: &Entry) -> Content<'_> {
     let payload = payload(entry);
     match payload.first() {
@@ -148,12 +149,13 @@ pub(crate) fn content(entry: &Entry) -> Content<'_> {
     }
 }
 
-/// Whether it changes the members.
+/// Whether the entry changes the membership.
 pub(crate) fn is_of_members(entry: &Entry) -> bool {
     payload(entry).first() == Some(&MEMBERS)
 }
 
-/// Whether it changes the members, the owners of slots, or with `has_map` the cluster map. The map holds the settings.
+/// Whether the entry changes the membership, the owners of slots or, with `has_map`, the cluster map, which includes the settings. Such
+/// entries are synced whatever `storage.fsync` says.
 pub(crate) fn is_structural(entry: &Entry, has_map: bool) -> bool {
     match batch_of(payload(entry)) {
         Some(mut batch) => {
@@ -164,34 +166,35 @@ pub(crate) fn is_structural(entry: &Entry, has_map: bool) -> bool {
     }
 }
 
-/// Whether the first of these encoded commands must begin an entry, so that replicas see without a scan that it must be synced.
+/// Whether the first of these encoded commands must be the first of its log entry. That holds for the commands that force a sync, so that
+/// `is_structural` needs to check only an entry's first command.
 #[inline]
 pub(crate) fn begins_entry(writes: &[u8]) -> bool {
-    // None of them has an id of one byte, as the usual commands do.
+    // The commands that force a sync have ids of more than one byte, so the first byte rules out the common commands.
     matches!(writes, [0x80..=0xff, ..]) && (configures(writes) || must_be_synced(writes))
 }
 
 /// Whether the first of these encoded commands changes the settings.
 fn configures(mut writes: &[u8]) -> bool {
     base::varint::take(&mut writes)
-        .is_ok_and(|id| id == u64::from(commands::settings::CONFIGURE.id.0))
+        .is_ok_and(|id| id == u64::from(engine::settings::CONFIGURE.id.0))
 }
 
-/// An entry as it stands on disk and on the wire.
+/// The payload of an entry, as it is stored and sent.
 pub(crate) fn payload(entry: &Entry) -> &[u8] {
     payload_bytes(entry)
 }
 
-/// The same, to be shared.
+/// The payload as shareable bytes.
 pub(crate) fn payload_bytes(entry: &Entry) -> &Bytes {
     match entry.get_entry_type() {
-        // What Raft makes of it for itself is in its data.
+        // In a configuration change, `data` holds Raft's own encoding.
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => &entry.context,
         EntryType::EntryNormal => &entry.data,
     }
 }
 
-/// The entry that [`payload`] was taken of.
+/// Rebuilds an entry from its [`payload`].
 pub(crate) fn from_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
     let mut entry = Entry {
         term,
@@ -207,7 +210,7 @@ pub(crate) fn from_payload(term: u64, index: u64, payload: Vec<u8>) -> Entry {
     entry
 }
 
-/// The batch of commands that a payload holds, as [`commands::log`] has it; none if it holds something else.
+/// The batch of commands in a payload, in the encoding of [`engine::log`]; `None` for other kinds of payload.
 pub fn batch_of(payload: &[u8]) -> Option<&[u8]> {
     match payload {
         [] | [MEMBERS | META | CHECK, ..] => None,
@@ -215,9 +218,23 @@ pub fn batch_of(payload: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// The stamp of a batch. What cannot be read stops the shard when it is applied.
+/// The timestamp of a batch. A malformed batch gives `None` here, and stops the shard when it is applied.
 pub(crate) fn stamp(entry: &Entry) -> Option<Timestamp> {
     BatchHeader::stamp_of(batch_of(payload(entry))?)
+}
+
+/// Encodes the payload of a batch.
+pub(crate) fn batch<'w>(
+    origins: &[u8],
+    header: BatchHeader,
+    writes: impl Iterator<Item = &'w [u8]> + Clone,
+) -> Vec<u8> {
+    let size: usize = writes.clone().map(<[u8]>::len).sum();
+    let mut data = Vec::with_capacity(origins.len() + BatchHeader::MAX_BYTES + size);
+    data.extend_from_slice(origins);
+    header.encode(&mut data);
+    writes.for_each(|writes| data.extend_from_slice(writes));
+    data
 }
 
 #[cfg(test)]

@@ -1,12 +1,18 @@
-//! What was proposed here and is not applied yet.
+//! The entries that this replica has proposed and not yet applied, with the requests that wait for them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::effects::Effects;
+use crate::raft_node::RaftNode;
 use crate::request::{Commands, Refusal, Request, Response, Ticket};
 
-/// Who waits for an entry.
+/// The smallest entry for [`share_writes`]. The buffers of smaller requests are reused instead.
+pub(crate) const SHARED_BYTES: usize = 1 << 20;
+
+/// The requests, or the change to the cluster map, that wait for an entry.
 #[derive(Debug)]
 pub(crate) enum Waiting {
     Requests(Vec<Request>),
@@ -14,12 +20,14 @@ pub(crate) enum Waiting {
 }
 
 impl Waiting {
-    /// Refuses the requests that do not outlast an outage. Placeholders keep the positions of the others in the entry.
-    fn give_up_impatient(&mut self, effects: &mut Effects) {
+    /// Refuses the requests as uncertain, except those that [wait through an outage](Commands::outlast_outage) because they may pop data.
+    /// Placeholders keep the positions of the other requests in the entry.
+    fn refuse_timed_out(&mut self, effects: &mut Effects) {
         let Waiting::Requests(requests) = self else {
             return;
         };
-        // The replies that all replicas keep must be kept here too.
+        // If all replicas must keep a request's replies (`confirmed` is set), the request is not refused. It stays here, so that this
+        // replica computes and keeps the replies too.
         let is_over = |it: &&mut Request| {
             it.ticket != Ticket::ANSWERED
                 && it.commands.confirmed.is_none()
@@ -35,7 +43,7 @@ impl Waiting {
         Waiting::Requests(over.collect()).refuse(Refusal::Uncertain, effects);
     }
 
-    /// Answers them with a refusal.
+    /// Answers all waiters with a refusal.
     pub(crate) fn refuse(self, refusal: Refusal, effects: &mut Effects) {
         match self {
             Waiting::Change(ticket) => effects.changes.push((ticket, Err(refusal))),
@@ -44,7 +52,7 @@ impl Waiting {
                     .responses
                     .extend(requests.into_iter().map(|request| {
                         let mut commands = request.commands;
-                        // What only reads has no effect, whatever becomes of its entry.
+                        // A read-only request has no effect even if its entry commits, so it can be retried.
                         let refusal = match refusal {
                             Refusal::Uncertain if !commands.has_writes() => {
                                 Refusal::NotLeader { leader: None }
@@ -65,6 +73,28 @@ impl Waiting {
     }
 }
 
+/// Answers requests with a refusal.
+pub(crate) fn refuse(requests: Vec<Request>, refusal: Refusal, effects: &mut Effects) {
+    Waiting::Requests(requests).refuse(refusal, effects);
+}
+
+/// If a request makes up most of the entry `data`, frees the request's own copy of its writes and points it at the entry's bytes. A smaller
+/// request keeps its copy, because its reference would keep the whole entry in memory.
+pub(crate) fn share_writes(requests: &mut [Request], data: &Bytes) {
+    if data.len() < SHARED_BYTES {
+        return;
+    }
+    let mut end = data.len();
+    for request in requests.iter_mut().rev() {
+        let writes = &mut request.commands.writes;
+        let start = end - writes.len();
+        if writes.len() > data.len() / 2 {
+            writes.share(data.slice(start..end));
+        }
+        end = start;
+    }
+}
+
 #[derive(Debug)]
 struct Proposed {
     index: u64,
@@ -73,18 +103,44 @@ struct Proposed {
     waiting: Waiting,
 }
 
-/// The entries that were proposed here and who waits for them, in the order in which they were: their
-/// terms never descend. Their indexes may, where another leader's entries have replaced some in between.
+/// The entries that were proposed here, in the order of their proposal. Their terms never decrease. Their indexes can, if another leader
+/// has replaced entries in between.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
     proposed: VecDeque<Proposed>,
     bytes: usize,
-    /// Since when this replica cannot commit, while anybody waits.
+    /// Since when this replica has been unable to commit while requests wait.
     stuck_since: Option<Duration>,
+    /// The term and index of the last proposal when requests last timed out. Their entries stay in the log, and may still commit.
+    timed_out: (u64, u64),
 }
 
 impl InFlight {
-    pub(crate) fn push(&mut self, index: u64, term: u64, bytes: usize, waiting: Waiting) {
+    /// Proposes an entry and returns true, or refuses `waiting`.
+    pub(crate) fn propose(
+        &mut self,
+        raft: &mut RaftNode,
+        data: Vec<u8>,
+        mut waiting: Waiting,
+        effects: &mut Effects,
+    ) -> bool {
+        let size = data.len();
+        // Raft drops proposals during a leadership transfer, without appending anything.
+        if !raft.is_leader() || raft.propose(Vec::new(), data).is_err() {
+            waiting.refuse(raft.not_leader(), effects);
+            return false;
+        }
+        if let Waiting::Requests(requests) = &mut waiting
+            && let Some(entry) = raft.raft.raft_log.unstable_entries().last()
+        {
+            share_writes(requests, &entry.data);
+        }
+        let (index, term) = (raft.last_index(), raft.term());
+        self.push(index, term, size, waiting);
+        true
+    }
+
+    fn push(&mut self, index: u64, term: u64, bytes: usize, waiting: Waiting) {
         self.bytes += bytes;
         self.proposed.push_back(Proposed {
             index,
@@ -96,6 +152,11 @@ impl InFlight {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.proposed.is_empty()
+    }
+
+    /// Whether an entry of `term` after the index `applied` may hold a request that has timed out.
+    pub(crate) fn has_timed_out(&self, term: u64, applied: u64) -> bool {
+        self.timed_out > (term, applied)
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -119,8 +180,9 @@ impl InFlight {
         })
     }
 
-    /// Who made that entry, if it was proposed here. It is committed, so entries of earlier terms at its
-    /// index or behind it are void for certain: in no log do terms descend. Those who wait for them are
+    /// Takes the waiters of a committed entry, if it was proposed here.
+    ///
+    /// Terms never decrease along a log, so proposals of earlier terms that are still in flight can never commit. Their waiters are
     /// refused.
     pub(crate) fn take(&mut self, index: u64, term: u64, effects: &mut Effects) -> Option<Waiting> {
         let is_decided = |first: &mut Proposed| first.index <= index || first.term < term;
@@ -136,7 +198,7 @@ impl InFlight {
         None
     }
 
-    /// A snapshot has passed that entry: what became of those up to it cannot be told.
+    /// Reports the outcome of the proposals up to `index` as uncertain, because their entries will not be applied here.
     pub(crate) fn skip(&mut self, index: u64, effects: &mut Effects) {
         self.give_up(|proposed| proposed.index <= index, effects);
     }
@@ -152,13 +214,13 @@ impl InFlight {
         }
     }
 
-    /// Time has passed. Where this replica cannot commit and has not learnt within `patience` what
-    /// became of its entries, those who wait are told that it is uncertain. A pop [waits longer](Commands::outlast_outage).
+    /// Reports the outcome of the proposals as uncertain once this replica has been unable to commit for the given timeout. A request that
+    /// may pop data [waits longer](Commands::outlast_outage), because its reply would be the only copy of that data.
     pub(crate) fn tick(
         &mut self,
         now: Duration,
         can_commit: bool,
-        patience: Duration,
+        timeout: Duration,
         effects: &mut Effects,
     ) {
         if can_commit || self.proposed.is_empty() {
@@ -166,16 +228,19 @@ impl InFlight {
             return;
         }
         let since = *self.stuck_since.get_or_insert(now);
-        if now.saturating_sub(since) >= patience {
+        if now.saturating_sub(since) >= timeout {
             let is_over = |proposed: &Proposed| match &proposed.waiting {
                 Waiting::Requests(all) if now < since + Commands::OUTAGE => {
                     !all.iter().any(|it| it.commands.outlast_outage())
                 }
                 _ => true,
             };
+            if let Some(last) = self.proposed.back() {
+                self.timed_out = self.timed_out.max((last.term, last.index));
+            }
             self.give_up(is_over, effects);
             for proposed in &mut self.proposed {
-                proposed.waiting.give_up_impatient(effects);
+                proposed.waiting.refuse_timed_out(effects);
             }
             self.stuck_since.take_if(|_| self.proposed.is_empty());
         }
@@ -186,12 +251,12 @@ impl InFlight {
 mod tests {
     use super::*;
 
-    /// Who waits for which entry; the ticket is 100 times the term and the index.
+    /// Proposals at these terms and indexes. Each ticket is 100 times the term plus the index.
     fn in_flight(entries: &[(u64, u64)]) -> InFlight {
         let mut in_flight = InFlight::default();
         for &(term, index) in entries {
             let mut commands = Commands::default();
-            let incr = commands::by_name(b"incr").unwrap();
+            let incr = engine::by_name(b"incr").unwrap();
             commands.push(incr, base::Db::default(), &[b"incr", b"n"]);
             let request = Request {
                 ticket: Ticket(100 * term + index),

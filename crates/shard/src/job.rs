@@ -1,8 +1,8 @@
-//! Work on the keyspace that takes too long for a turn. The driver runs it elsewhere while consensus goes on.
+//! Work on the keyspace that takes too long for a turn. The driver runs it on another thread while Raft continues.
 
 use base::{ShardId, Timestamp};
-use commands::Reply;
-use commands::watch::Watch;
+use engine::Reply;
+use engine::watch::Watch;
 use keyspace::{Discarded, ShardState};
 use raft::eraftpb::Entry;
 
@@ -16,14 +16,15 @@ use crate::trial::Trial;
 
 /// A shard has at most one job at a time, and applies nothing else until it is done.
 pub enum Job {
-    /// Other reads may use the keyspace meanwhile.
+    /// Long reads. Other reads may use the keyspace meanwhile.
     Read(LongReads),
-    /// Nothing else may use the keyspace meanwhile.
+    /// The rest of a committed entry. The job needs exclusive use of the keyspace.
     Apply(Box<LongApply>),
-    /// Likewise.
+    /// Runs or undoes a trial: the leader's run of a long script before it is logged. The job needs exclusive use of the keyspace.
     Trial(Box<Trial>),
-    /// Returns the result of a job that has met damage. The keyspace stays withdrawn for the turn in between, which quarantines
-    /// the replica before any other thread can read it.
+    /// Does no work, and only returns the result of an earlier job that has read a damaged value. The keyspace stays locked during the turn
+    /// between the two jobs. That turn quarantines the replica, so that it serves no more requests, before any other thread can read the
+    /// keyspace.
     Release(Box<JobDone>),
 }
 
@@ -34,14 +35,15 @@ pub(crate) enum Done {
     Read(LongReadsDone),
     Apply(Box<LongApply>),
     Tried(Box<Trial>),
-    /// A trial was taken back.
+    /// A trial was undone.
     Undone(Vec<Discarded>),
-    /// The job has met damage, with this cause.
+    /// The job has found a damaged value, with this cause.
     Damaged(Box<JobDone>, String),
 }
 
 impl JobDone {
-    /// Whether the keyspace holds the changes of a trial, or of commands that have met damage. Then nothing but the next job may use it.
+    /// Whether the keyspace holds the changes of an undecided trial, or of commands that have found a damaged value (one that cannot be
+    /// read from the disk). Only the next job may use it then.
     pub fn is_open(&self) -> bool {
         matches!(&self.0, Done::Tried(trial) if trial.open.is_some())
             || matches!(self.0, Done::Damaged(..))
@@ -58,7 +60,7 @@ impl JobDone {
 }
 
 impl Job {
-    /// Runs it on a keyspace that no other thread shares.
+    /// Runs the job on a keyspace that no other thread shares.
     pub fn run(self, keyspace: &mut ShardState) -> JobDone {
         match self {
             Job::Read(reads) => reads.run(keyspace),
@@ -73,21 +75,22 @@ impl Job {
 pub struct LongApply {
     pub(crate) entry: Entry,
     pub(crate) batch: Batch,
-    /// See [`Batch::run`].
+    /// The entry's forwarded requests whose replies this replica must compute, in entry order and without their writes.
     pub(crate) forwarded: Vec<Forwarded<Commands>>,
-    /// Held back until the entry is complete, so that no reply overtakes its notifications.
+    /// The entry's effects so far. They are held back until the entry is complete, so that no reply is sent before the entry's keyspace
+    /// notifications.
     pub(crate) effects: Effects,
     /// The data size when the job began.
     pub(crate) data_bytes: usize,
 }
 
 impl LongApply {
-    /// Names the entry, which is one of that shard.
+    /// Describes the entry, which belongs to `shard`, for crash reports.
     pub fn applying(&self, shard: ShardId) -> Applying {
         self.batch.applying(shard, &self.entry.data)
     }
 
-    /// Applies it.
+    /// Applies the remaining commands.
     pub fn run(self: Box<Self>, keyspace: &mut ShardState) -> JobDone {
         JobDone::of(keyspace, |keyspace| self.finish(keyspace))
     }
@@ -104,16 +107,16 @@ impl LongApply {
     }
 }
 
-/// Requests that only read, and whose reading takes long.
+/// Read-only requests that take too long for a turn.
 pub struct LongReads {
-    /// Each with the time by which it judges expiry, or by the last entry if that is later.
+    /// Each request with the time at which it judges expiry. The time of the last entry applies instead if that is later.
     requests: Vec<(Request, Timestamp)>,
     term: Option<u64>,
     random: u64,
     watch: Watch,
 }
 
-/// What [`LongReads`] gave.
+/// The results of [`LongReads`].
 #[derive(Debug)]
 pub(crate) struct LongReadsDone {
     pub(crate) answers: Vec<(Request, Attempted)>,
@@ -123,7 +126,8 @@ pub(crate) struct LongReadsDone {
 }
 
 impl LongReads {
-    /// To be run while this replica leads in that term; stale reads have none. `random` is what they draw their chance from.
+    /// The results are valid only if this replica still leads in `term`, which is `None` for stale reads. `random` seeds the commands'
+    /// RNG.
     pub(crate) fn new(
         requests: Vec<(Request, Timestamp)>,
         term: Option<u64>,
@@ -138,9 +142,9 @@ impl LongReads {
         }
     }
 
-    /// Runs them.
+    /// Runs the requests in order, until their replies reach a size limit.
     pub fn run(self, keyspace: &ShardState) -> JobDone {
-        /// The replies of one job take no more than this and those of one request.
+        /// The replies of one job exceed this size by at most those of one request.
         const REPLY_BYTES: usize = 16 << 20;
         let (mut requests, mut answers, mut bytes) = (self.requests.into_iter(), Vec::new(), 0);
         while bytes < REPLY_BYTES

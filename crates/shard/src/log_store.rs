@@ -1,11 +1,11 @@
-//! The part of the log that Raft may still ask for: the newest entries in memory, what came before on the disk.
+//! Raft's view of the log: the newest entries in memory, and older ones on the disk.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::ops::Range;
 
 use base::ReplicaId;
-use meta::Membership;
+use cluster_map::Membership;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
 
@@ -13,15 +13,15 @@ use crate::entry;
 use crate::message::Offer;
 use crate::outline::Outline;
 
-/// The entries after a base point, the hard state and the members.
+/// The entries after a base index, the hard state and the membership.
 ///
-/// All that is not yet applied is in memory, and some of the rest for followers that lag a bit. What came before is
-/// on the disk from the base point on, and is read back for those that lag more: [`LogStore::lend`].
+/// Memory holds all unapplied entries, and some applied ones for followers that lag slightly. Older entries after the base are only on
+/// the disk, and are read back for followers that lag more: see [`LogStore::lend`].
 ///
-/// Invariant: entries are contiguous; the first one in memory has index `stored + 1`, and `stored` is not below the base.
+/// Invariant: entries are contiguous, the first one in memory has index `stored + 1`, and `stored` is not below the base.
 #[derive(Debug)]
 pub(crate) struct LogStore {
-    /// The last entry that nobody can ask for any more.
+    /// The last index that is neither in memory nor on the disk.
     base_index: u64,
     base_term: u64,
     /// The last entry that is no longer in memory.
@@ -30,27 +30,27 @@ pub(crate) struct LogStore {
     purged: u64,
     outline: Outline,
     entries: VecDeque<Entry>,
-    /// Entries that were read back from the disk, for a moment.
+    /// Entries that were read back from the disk, while Raft sends them.
     lent: Vec<Entry>,
-    /// Raft asked for entries that are on the disk.
+    /// Whether Raft has asked for entries that are only on the disk.
     missed: Cell<bool>,
-    /// What the entries take.
+    /// The approximate size of the entries in memory.
     bytes: usize,
     hard_state: HardState,
     membership: Membership,
     /// The newest complete snapshot on this node's disk.
     snapshot: Option<Offer>,
-    /// Raft asked for a snapshot that is not there.
+    /// Whether Raft has asked for a snapshot, and none was usable.
     snapshot_wanted: Cell<bool>,
 }
 
-/// Sizes of parts of the log are told to within so many bytes, unless told otherwise.
+/// The default precision of sizes in the [`Outline`], which summarizes the terms and sizes of the log's entries.
 const SPAN_BYTES: u64 = 1 << 20;
 
-/// What an entry takes beside its payload, about.
+/// The approximate memory overhead of an entry.
 const ENTRY_BYTES: usize = 96;
 
-/// What an entry adds to [`LogStore::bytes`].
+/// The size that an entry adds to [`LogStore::bytes`].
 pub(crate) fn size_of(entry: &Entry) -> usize {
     ENTRY_BYTES + entry::payload(entry).len()
 }
@@ -80,7 +80,7 @@ impl LogStore {
         }
     }
 
-    /// Begins anew after a snapshot that came from another replica.
+    /// Restarts the log after a snapshot from another replica.
     pub(crate) fn restore(&mut self, offer: Offer) {
         self.base_index = offer.index;
         self.base_term = offer.term;
@@ -109,7 +109,7 @@ impl LogStore {
         self.membership = membership;
     }
 
-    /// A snapshot is complete on this node's disk. An older one than is known of is none.
+    /// Notes that a snapshot is complete on this node's disk. It is ignored unless it is newer than the known one.
     pub(crate) fn set_snapshot(&mut self, offer: Offer) {
         if self
             .snapshot
@@ -121,32 +121,32 @@ impl LogStore {
         }
     }
 
-    /// What a message of the type snapshot that Raft makes is about.
+    /// The newest complete snapshot on this node's disk.
     pub(crate) fn snapshot_offer(&self) -> Option<&Offer> {
         self.snapshot.as_ref()
     }
 
-    /// Whether Raft asked for a snapshot that is not there.
+    /// Whether Raft has asked for a snapshot, and none was usable.
     pub(crate) fn is_snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.get()
     }
 
-    /// No snapshot is asked for any more.
+    /// Forgets that Raft has asked for a snapshot.
     pub(crate) fn want_no_snapshot(&self) {
         self.snapshot_wanted.set(false);
     }
 
-    /// The entries in memory and on the disk.
+    /// The summary of all entries, in memory and on the disk.
     pub(crate) fn outline(&self) -> &Outline {
         &self.outline
     }
 
-    /// Sizes in the outline are told to within so many bytes.
+    /// Sets the precision of sizes in the outline.
     pub(crate) fn set_span_bytes(&mut self, bytes: u64) {
         self.outline.set_span_bytes(bytes);
     }
 
-    /// About what the entries take in memory.
+    /// The approximate size of the entries in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -156,7 +156,7 @@ impl LogStore {
         self.base_term
     }
 
-    /// The last index that is no longer there.
+    /// The last index that is neither in memory nor on the disk.
     pub(crate) fn base(&self) -> u64 {
         self.base_index
     }
@@ -171,10 +171,10 @@ impl LogStore {
         self.purged
     }
 
-    /// Appends entries; those that they contradict go.
+    /// Appends entries, and replaces any existing entries from their first index on.
     ///
     /// # Panics
-    /// If they leave a gap or reach below the base.
+    /// If they leave a gap, or would replace an entry that is no longer in memory.
     pub(crate) fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
@@ -187,7 +187,7 @@ impl LogStore {
             "a gap in the log before entry {}",
             first.index
         );
-        self.cut(kept);
+        self.keep_first(kept);
         for entry in entries {
             let size = size_of(entry);
             self.bytes += size;
@@ -196,7 +196,7 @@ impl LogStore {
         self.entries.extend(entries.iter().cloned());
     }
 
-    fn cut(&mut self, kept: usize) {
+    fn keep_first(&mut self, kept: usize) {
         if kept < self.entries.len() {
             let bytes = self.entries.range(kept..).map(size_of).sum::<usize>();
             self.bytes -= bytes;
@@ -207,10 +207,10 @@ impl LogStore {
 
     /// Removes the entries from `index` on.
     pub(crate) fn truncate(&mut self, index: u64) {
-        self.cut(index.saturating_sub(self.stored + 1) as usize);
+        self.keep_first(index.saturating_sub(self.stored + 1) as usize);
     }
 
-    /// Leaves the entries up to `index`, which must be there, to the disk.
+    /// Drops the entries up to `index` from memory. The log must reach that index.
     pub(crate) fn compact(&mut self, index: u64) {
         while self.stored < index {
             let entry = self
@@ -223,7 +223,7 @@ impl LogStore {
         self.rebase();
     }
 
-    /// The disk no longer has the entries up to `index`, or cannot read them.
+    /// Notes that the disk no longer has the entries up to `index`, or cannot read them.
     pub(crate) fn purge(&mut self, index: u64) {
         self.purged = self.purged.max(index);
         self.rebase();
@@ -239,22 +239,22 @@ impl LogStore {
         }
     }
 
-    /// Entries that are on the disk may be needed.
+    /// Notes that a follower may need entries that are only on the disk.
     pub(crate) fn note_missed(&self) {
         self.missed.set(true);
     }
 
-    /// Whether Raft asked for entries that are on the disk since this was last asked.
+    /// Whether Raft has asked for entries that are only on the disk since the last call.
     pub(crate) fn take_missed(&self) -> bool {
         self.missed.take()
     }
 
-    /// Raft finds these entries, which follow each other, until they are taken back.
+    /// Makes these consecutive entries, which were read back from the disk, available to Raft until the next call.
     pub(crate) fn lend(&mut self, entries: Vec<Entry>) {
         self.lent = entries;
     }
 
-    /// The indexes of the entries that are lent.
+    /// The indexes of the entries from [`LogStore::lend`].
     pub(crate) fn lent(&self) -> Range<u64> {
         let first = self.lent.first().map_or(0, |first| first.index);
         first..first + self.lent.len() as u64
@@ -346,9 +346,9 @@ impl Storage for LogStore {
         Ok(self.last())
     }
 
-    /// Only one after which the log can go on is worth the way.
+    /// Returns the newest snapshot, but only if the log still has the entries that follow it.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        // A replica takes no snapshot of a time before it was a member.
+        // A replica rejects a snapshot from before it became a member.
         let fits = |offer: &&Offer| {
             offer.index >= self.base_index.max(request_index)
                 && offer.membership.get(ReplicaId(to)).is_some()
@@ -363,7 +363,7 @@ impl Storage for LogStore {
     }
 }
 
-/// As many as `limit` bytes hold, but one at least.
+/// The leading entries that fit into `limit` bytes, but at least one.
 fn first_of<'e>(entries: impl Iterator<Item = &'e Entry>, limit: u64) -> Vec<Entry> {
     let mut size = 0;
     let within = entries.enumerate().take_while(|(position, entry)| {
@@ -373,7 +373,7 @@ fn first_of<'e>(entries: impl Iterator<Item = &'e Entry>, limit: u64) -> Vec<Ent
     within.map(|(_, entry)| entry.clone()).collect()
 }
 
-/// Members as Raft knows them.
+/// The membership as a raft-rs configuration.
 pub(crate) fn conf_state(membership: &Membership) -> ConfState {
     ConfState {
         voters: membership.voters().map(|member| member.replica.0).collect(),
@@ -385,7 +385,7 @@ pub(crate) fn conf_state(membership: &Membership) -> ConfState {
     }
 }
 
-/// A snapshot as Raft knows it. Its data travels another way.
+/// The description of a snapshot (its offer) as a raft-rs snapshot without data. The driver transfers the data separately.
 pub(crate) fn to_raft(offer: &Offer) -> Snapshot {
     let mut snapshot = Snapshot::default();
     let metadata = snapshot.mut_metadata();

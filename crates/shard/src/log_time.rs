@@ -1,32 +1,35 @@
-//! The time that entries are stamped with.
+//! The timestamps of log entries, which decide when keys expire.
 
 use std::time::Duration;
 
 use base::{Moment, Timestamp};
 use keyspace::{Holder, ShardState};
 
-/// Entries go on correcting the time for so long, because other shards and transactions in flight may still have the wrong one.
+/// After the time was set back, new entries keep their `corrects_time` flag for this long, because other shards and transactions in flight
+/// may still carry the wrong time.
 const GUARD: Duration = Duration::from_mins(1);
-/// The most by which a right clock is behind that of the majority.
+/// The most by which a correct clock can be behind the majority's clock.
 const SKEW: Duration = Duration::from_secs(2);
 
-/// The time of the log: that of the leader's wall clock. It goes back only if it is far ahead of most clocks (ADR 49).
+/// The log's time follows the leader's wall clock. It goes back only if it is far ahead of most nodes' clocks (ADR 49).
 ///
-/// A wall clock may be set back, or the leader before had one that was ahead. Then the log's time goes on at half the speed until
-/// the wall clock has caught up. So what has a lifetime never expires early, and late by no more than as long again: with a time
-/// that stood still, a lock that was taken meanwhile would stay for a day if the clock had been a day ahead.
+/// The wall clock can be behind the log, because it was set back or the previous leader's clock was ahead. The log's time then advances
+/// at half speed until the wall clock has caught up. So a key never expires early, and lives at most twice as long as its TTL. If the
+/// time stopped instead, a clock that had been a day ahead would keep a new lock alive for a day.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LogTime {
-    /// The last stamp of a proposal or an entry.
+    /// The latest timestamp of a proposal or an entry.
     stamp: Timestamp,
-    /// The first reading of the clock since then. An earlier one would let the time run ahead, and shards that take over each
-    /// other's time would add that up.
+    /// The first reading of the monotonic clock after `stamp` was set. An earlier reading would let the time run ahead, and that error
+    /// would accumulate when shards adopt each other's time.
     since: Option<Duration>,
-    /// See [`Shard::set_majority_clock`](crate::Shard::set_majority_clock).
-    pub(crate) majority: i64,
-    /// The last known [`ShardState::set_back_ms`].
+    /// The *majority clock*, as its time in ms when the monotonic clock reads zero. The later of that clock and this node's wall clock is
+    /// an upper bound on the clocks of some majority of the nodes.
+    majority: i64,
+    /// The last known [`ShardState::set_back_ms`]: the total by which the shard's time was set back. A change shows a new correction.
     set_back_ms: u64,
-    /// It also lasts while a transaction is in doubt, whose time may be wrong.
+    /// The end of the [`GUARD`] period. `has_sealed` extends the period while this shard holds a cross-shard transaction whose outcome is
+    /// being recovered, because that transaction may still commit with the wrong time.
     guarded_until: Duration,
     has_sealed: bool,
 }
@@ -44,12 +47,17 @@ impl LogTime {
         }
     }
 
-    /// The last stamp.
+    pub(crate) fn set_majority_clock(&mut self, base_ms: i64) {
+        self.majority = base_ms;
+    }
+
+    /// The latest timestamp of a proposal or an entry.
     pub(crate) fn stamp(&self) -> Timestamp {
         self.stamp
     }
 
-    /// The stamp of an entry that is made now, and whether it [corrects the time](ShardState::correct_time).
+    /// The timestamp for an entry that is proposed now, and whether that entry [corrects the time](ShardState::correct_time): sets the
+    /// shard's time back to this timestamp if it is far ahead of it.
     pub(crate) fn next(&self, now: Moment) -> (Timestamp, bool) {
         let majority = self
             .majority
@@ -66,7 +74,7 @@ impl LogTime {
         }
     }
 
-    /// An entry with the [next](LogTime::next) stamp was made.
+    /// Notes that an entry with the [next](LogTime::next) timestamp was proposed.
     pub(crate) fn advance(&mut self, now: Moment) {
         let (stamp, _) = self.next(now);
         if stamp < self.stamp {
@@ -78,7 +86,7 @@ impl LogTime {
         self.tick(now.monotonic);
     }
 
-    /// Entries or a snapshot have led to that state.
+    /// Adopts the time of the state, after entries were applied or a snapshot was installed.
     pub(crate) fn follow(&mut self, state: &ShardState, now: Duration) {
         if std::mem::replace(&mut self.set_back_ms, state.set_back_ms) != state.set_back_ms {
             (self.stamp, self.guarded_until) = (Timestamp::ZERO, now + GUARD);
@@ -91,7 +99,7 @@ impl LogTime {
         now < self.guarded_until || self.has_sealed
     }
 
-    /// Whether the next entry would set the time back, or sweep keys to that end.
+    /// Whether the next entry would set the time back, or remove the keys that have expired under the wrong time, which must happen first.
     pub(crate) fn can_correct(&self, state: &ShardState, now: Moment) -> bool {
         let (stamp, corrects) = self.next(now);
         corrects && state.stamp() > stamp.with_lead() && state.correction_blocker().is_none()
@@ -107,14 +115,14 @@ impl LogTime {
         now.wall.max(Timestamp::from_millis(least))
     }
 
-    /// The log or the keyspace has reached that stamp.
+    /// Notes that the log or the keyspace has reached that timestamp.
     pub(crate) fn note(&mut self, stamp: Timestamp) {
         if stamp > self.stamp {
             (self.stamp, self.since) = (stamp, None);
         }
     }
 
-    /// The clock was read just now.
+    /// Notes a fresh reading of the monotonic clock.
     pub(crate) fn tick(&mut self, now: Duration) {
         self.since.get_or_insert(now);
     }

@@ -1,34 +1,40 @@
-//! Raft messages as they travel between nodes.
+//! The wire encoding of Raft messages.
 //!
 //! # Layout
-//! All numbers are LEB128 varints but for the first byte.
+//! All numbers after the first two bytes are LEB128 varints.
 //!
-//! | field | what |
+//! | field | content |
 //! | --- | --- |
-//! | 1 byte | format, [`FORMAT`] |
-//! | 1 byte | type, below |
-//! | to, from | replicas |
-//! | term, log term, index, commit, commit term, reject (0 or 1), reject hint | as in Raft; but the hint of a heartbeat's response is the election timeout of the sender in ms, 0 if it does not tell; and the commit term of an answer to entries or a heartbeat is 1 if the sender's disk is full, its log term, unless it rejects, 1 if nothing is to be held back from the sender |
+//! | 1 byte | [`FORMAT`] |
+//! | 1 byte | the type, as an index into [`TYPES`] |
+//! | to, from | replica ids |
+//! | term, log term, index, commit, commit term, reject (0 or 1), reject hint | as in Raft, except as listed below |
 //! | context | length, bytes |
-//! | entries | count, then for each: term, index, length, payload (see `entry`) |
-//! | snapshot | in a message of that type alone: term, index, size of its file in bytes, length, members |
+//! | entries | count, then for each: term, index, length, [payload](crate::entry) |
+//! | snapshot | only in a snapshot message: term, index, file size in bytes, length, membership; from format 3 on also its [`TermStarts`] |
 //!
-//! Format 2 uses fields that format 1 ignores. The reject hint is 1 in a vote request whose sender weighs suspicions, and in
-//! entries or a snapshot if a forked learner is to be replaced. The context of a vote or of an answer to entries is the
-//! sender's [`Suspicion`](crate::Suspicion).
+//! Any further bytes belong to newer minor versions, and are ignored.
 //!
-//! In format 3, the commit term of an answer is 2 if the sender has only its reserve left ([`Priority`](crate::Priority)), and that
-//! of entries is 1 if they may use the reserve. A snapshot's [`TermStarts`] follow its members.
-//! The reject hint of a vote is 1 if the election is to skip terms.
+//! # Fields that Raft ignores
+//! Piccolo uses these for its own information. Nodes of an older format ignore them too.
 //!
-//! In format 4, the index of a heartbeat is its promise in ms. Older followers promise their election timeout anyway.
-//!
-//! What follows is of newer minor versions and is ignored.
+//! | message | field | meaning | since format |
+//! | --- | --- | --- | --- |
+//! | heartbeat response | reject hint | the sender's election timeout in ms, or 0 if it is not reported | 1 |
+//! | append or heartbeat response | commit term | 1 if the sender's disk is full; from format 3 on, 2 if only the log's reserved space is left ([`Priority`](crate::Priority)) | 1 |
+//! | append or heartbeat response, unless it rejects | log term | 1 if appends to the sender must not be delayed | 1 |
+//! | heartbeat | reject hint | the remaining [grace period](crate::pacing) in ms, during which the follower does not campaign | after 1 |
+//! | vote request | reject hint | 1 if the candidate takes into account that a voter may have lost entries (`Suspicion`) | 2 |
+//! | append, snapshot | reject hint | 1 if a learner whose committed entries contradict the leader's is to be replaced, not kept | 2 |
+//! | vote or append response | context | the sender's [`Suspicion`](crate::Suspicion): why it may have lost entries that it acknowledged | 2 |
+//! | append | commit term | 1 if the entries may use the reserved space of the follower's log | 3 |
+//! | vote response | reject hint | 1 if the election is to skip terms, which a disk restored from a copy may have forgotten | 3 |
+//! | heartbeat | index | the ms for which the follower must not vote for others; older followers use their election timeout | 4 |
 
 use base::layout::{Layout, Omitted, Versioned};
 use base::varint::{VarintError, put, put_bytes, take, take_bytes};
 use bytes::Bytes;
-use meta::{Membership, TermStarts};
+use cluster_map::{Membership, TermStarts};
 use raft::eraftpb::{Message, MessageType};
 use thiserror::Error;
 
@@ -37,14 +43,14 @@ use crate::entry;
 /// The format that this program writes.
 const FORMAT: u8 = 1;
 
-/// More than what most messages take beside their entries.
+/// An upper estimate of the size of most messages without their entries.
 const HEAD_BYTES: usize = 48;
-/// More than what an entry takes beside its payload.
+/// An upper bound on the size of an entry without its payload.
 const ENTRY_HEAD_BYTES: usize = 30;
-/// A payload of this size that ends its message is not copied. Raft puts no entry behind a very large one.
+/// A payload of at least this size at the end of a message is shared instead of copied. Raft puts no entry after a very large one.
 const SHARED_BYTES: usize = 128 << 10;
 
-/// The types that travel, by their number.
+/// The message types that are sent, indexed by their type byte.
 const TYPES: [MessageType; 13] = [
     MessageType::MsgAppend,
     MessageType::MsgAppendResponse,
@@ -61,24 +67,24 @@ const TYPES: [MessageType; 13] = [
     MessageType::MsgRequestPreVoteResponse,
 ];
 
-/// A message cannot be understood. It is dropped, as a network may drop it.
+/// Why a message was dropped. Raft treats that like message loss in the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MessageError {
-    /// It ends too early.
+    /// The message ends too early.
     #[error("truncated Raft message")]
     Truncated,
-    /// A field holds what it cannot.
+    /// The named field has an invalid value.
     #[error("the Raft message has an invalid {0}")]
     Field(&'static str),
-    /// A version wrote it that this one does not understand.
+    /// The message has a format that this version cannot read.
     #[error("the Raft message has format {0}, this version reads format {FORMAT}")]
     Format(u8),
-    /// It is for another replica: one that was here before, or one that is yet to come.
+    /// The message is for another replica, which was removed from this node or is not created yet.
     #[error("the Raft message is for replica {0}, which is not on this node")]
     NotHere(u64),
 }
 
-/// What a message of the type snapshot offers.
+/// The description of a snapshot, which a snapshot message carries instead of the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) term: u64,
@@ -88,8 +94,8 @@ pub(crate) struct Offer {
     pub(crate) term_starts: TermStarts,
 }
 
-/// Whether an encoded message is one of those that tell that somebody is there or that elect somebody: small, and
-/// of use only if they come soon. They may overtake all others.
+/// Whether an encoded message is a heartbeat, a vote request, or a response to either. These are small and useful only if they arrive
+/// soon, so they may overtake all other messages.
 pub fn is_urgent(message: &[u8]) -> bool {
     let kind = message
         .get(1)
@@ -107,8 +113,8 @@ pub fn is_urgent(message: &[u8]) -> bool {
     )
 }
 
-/// Appends the message and returns the rest of it, which is empty or the payload of its last entry. `offer` is what a message
-/// of the type snapshot is about.
+/// Appends the encoded message to `out`, and returns the bytes that must follow it: none, or the shared payload of its last entry. A
+/// snapshot message needs an `offer`.
 #[must_use]
 pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>) -> Bytes {
     let kind = TYPES
@@ -157,7 +163,7 @@ pub(crate) fn encode(message: &Message, offer: Option<&Offer>, out: &mut Vec<u8>
     Bytes::new()
 }
 
-/// Reads what [`encode`] wrote.
+/// Decodes the output of [`encode`].
 pub(crate) fn decode(mut bytes: &[u8]) -> Result<(Message, Option<Offer>), MessageError> {
     let bytes = &mut bytes;
     let format = take_byte(bytes)?;
@@ -188,7 +194,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<(Message, Option<Offer>), Messa
     message.reject_hint = take(bytes)?;
     message.context = take_bytes(bytes)?.to_vec().into();
     let count = take(bytes)?;
-    // Each entry takes three bytes at least, so a count never asks for more than has come.
+    // Each entry takes at least three bytes, so this check bounds the allocation by the size of the message.
     if count > bytes.len() as u64 / 3 {
         return Err(MessageError::Truncated);
     }
@@ -221,7 +227,7 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Result<(Message, Option<Offer>), Messa
     Ok((message, offer))
 }
 
-/// Raft trusts that entries follow each other, and panics where they do not.
+/// Whether the entries of an append have consecutive indexes. Raft assumes that, and panics otherwise.
 fn contiguous(message: &Message, entries: &[raft::eraftpb::Entry]) -> bool {
     message.get_msg_type() != MessageType::MsgAppend
         || entries
@@ -248,7 +254,7 @@ impl From<VarintError> for MessageError {
 #[cfg(test)]
 mod tests {
     use base::{NodeId, ReplicaId};
-    use meta::{Member, Role};
+    use cluster_map::{Member, Role};
     use proptest::prelude::*;
 
     use super::*;

@@ -3,14 +3,14 @@
 //! # Layout
 //! Up to two lists precede the batch, in this order:
 //!
-//! | byte | requests | then |
+//! | byte | requests | content |
 //! | --- | --- | --- |
-//! | 0xB2 | whose replies all replicas [keep](Commands::keep_replies); format 4 | the list's length in bytes as a varint, and a [`Kept`] for each |
-//! | 0xB1 | the others | their number, u32, and for each the number of commands before it, u32, its node, u64, and its id, u64; little-endian |
+//! | 0xB2 | those whose replies all replicas [keep](Commands::keep_replies) for the forwarding node; format 4 | the list's length in bytes as a varint, and a [`Kept`] for each request |
+//! | 0xB1 | the other forwarded requests | their count, u32; for each, the number of commands before it, u32, its node, u64, and its id, u64; all little-endian |
 
 use base::layout::{Layout, Plain, Repeated};
 use base::{NodeId, layout, varint};
-use commands::log::decode;
+use engine::log::decode;
 
 use crate::request::{Access, Commands};
 
@@ -18,19 +18,19 @@ const FORWARDED: u8 = 0xB1;
 const KEPT: u8 = 0xB2;
 const ONE_BYTES: usize = 20;
 
-/// Where a request came from: what its node forwarded under that id.
+/// Identifies a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
-    /// The node.
+    /// The node that forwarded the request.
     pub node: NodeId,
-    /// Never used before by that process.
+    /// The request's id, which is unique within that node's process.
     pub id: u64,
 }
 
 /// A request of an entry, with the number of commands before it.
 pub(crate) type Forwarded<C> = (u32, Origin, C);
 
-/// What a replica needs besides the writes to compute the replies to a request, up to its last write.
+/// The data, besides the writes, that a replica needs to compute the replies to a request up to its last write.
 struct Kept<'e> {
     before: u32,
     node: NodeId,
@@ -44,7 +44,7 @@ struct Kept<'e> {
 
 layout!(Kept<'a> { before, node, id, confirmed, no_touch, order, reads });
 
-/// Reads the origins of an entry; none if it has none.
+/// The encoded origins of an entry. Both lists are empty if it has no forwarded requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Origins<'e> {
     kept: &'e [u8],
@@ -52,7 +52,7 @@ pub(crate) struct Origins<'e> {
 }
 
 impl<'e> Origins<'e> {
-    /// Encodes those of an entry with these requests.
+    /// Encodes the origins for an entry with these requests.
     pub(crate) fn encode<'c>(
         requests: impl Iterator<Item = (Option<Origin>, &'c Commands)>,
     ) -> Vec<u8> {
@@ -116,7 +116,7 @@ impl<'e> Origins<'e> {
     /// The requests whose replies all replicas keep, without their writes.
     ///
     /// # Panics
-    /// If they are malformed.
+    /// If the list is malformed.
     pub(crate) fn kept(self) -> Vec<Forwarded<Commands>> {
         let all: Vec<Kept<'_>> =
             <Repeated>::decode(self.kept, "origin").expect("a log entry has a malformed origin");
@@ -145,7 +145,8 @@ impl<'e> Origins<'e> {
         all.into_iter().map(request).collect()
     }
 
-    /// The requests whose replies a follower on `node` computes, in order: the `kept` ones, and its own for which `own` has the commands.
+    /// The requests of this entry whose replies a follower on `node` must compute, in entry order. Those are all the `kept` requests (every
+    /// replica keeps their replies), and the requests that `node` forwarded itself if `own` still returns their commands.
     pub(crate) fn awaited<'k, 'c: 'k>(
         self,
         kept: &'k [Forwarded<Commands>],
@@ -171,7 +172,8 @@ impl<'e> Origins<'e> {
     }
 }
 
-/// The reads of a [`Kept`], whose order replaces `encoded`. Later reads can be sent again.
+/// Returns the encoded reads that precede the last write, and stores the order bytes up to that write in `encoded`. Later reads are left
+/// out, because they can be sent again.
 fn up_to_last_write<'c>(commands: &'c Commands, encoded: &mut Vec<u8>) -> &'c [u8] {
     let last = commands.order.iter().rposition(|it| *it == Access::Write);
     let order = &commands.order[..last.map_or(0, |at| at + 1)];
@@ -192,7 +194,7 @@ mod tests {
         let mut commands = Commands::default();
         for name in names.iter().map(|it| it.as_bytes()) {
             commands.push(
-                commands::by_name(name).unwrap(),
+                engine::by_name(name).unwrap(),
                 base::Db::default(),
                 &[name, b"k"],
             );

@@ -1,16 +1,16 @@
-//! What is known of entries without having them at hand.
+//! A compact summary of the terms and sizes of log entries, including those that are no longer in memory.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// The term of each entry of a log, and about how much comes after it, in a few numbers for thousands of entries.
+/// Gives the term of each entry, and the approximate size of the log after it. One span covers up to thousands of entries.
 #[derive(Debug)]
 pub(crate) struct Outline {
-    /// Entries of one term that follow each other; the last one goes on to the end.
+    /// Runs of consecutive entries with the same term. The last span extends to the end of the log.
     spans: VecDeque<Span>,
-    /// The bytes of all entries that there ever were.
+    /// The total size of all entries that were appended and not truncated.
     bytes: u64,
-    /// A span is ended when it takes as much.
+    /// A new span begins once the last one has this size.
     span_bytes: u64,
 }
 
@@ -18,12 +18,12 @@ pub(crate) struct Outline {
 struct Span {
     first: u64,
     term: u64,
-    /// The bytes of all entries before it.
+    /// The total size of all entries before this span.
     before: u64,
 }
 
 impl Outline {
-    /// Of an empty log.
+    /// Creates the outline of an empty log.
     pub(crate) fn new(span_bytes: u64) -> Outline {
         Outline {
             spans: VecDeque::new(),
@@ -32,18 +32,18 @@ impl Outline {
         }
     }
 
-    /// Sizes are told to within so many bytes from now on.
+    /// Sets the size of new spans, which is the precision of [`Outline::bytes_after`].
     pub(crate) fn set_span_bytes(&mut self, bytes: u64) {
         self.span_bytes = bytes;
     }
 
-    /// The next entry.
+    /// Adds the next entry.
     pub(crate) fn push(&mut self, index: u64, term: u64, bytes: usize) {
-        let goes_on = self
+        let extends_last = self
             .spans
             .back()
             .is_some_and(|last| last.term == term && self.bytes - last.before < self.span_bytes);
-        if !goes_on {
+        if !extends_last {
             let before = self.bytes;
             self.spans.push_back(Span {
                 first: index,
@@ -54,13 +54,13 @@ impl Outline {
         self.bytes += bytes as u64;
     }
 
-    /// The entries from `index` on are void; they took so many bytes.
+    /// Removes the entries from `index` on, whose total size is `bytes`.
     pub(crate) fn truncate(&mut self, index: u64, bytes: usize) {
         while self.spans.pop_back_if(|last| last.first >= index).is_some() {}
         self.bytes -= bytes as u64;
     }
 
-    /// Nobody asks for the entries up to `index` any more.
+    /// Drops the spans that have only entries up to `index`.
     pub(crate) fn forget(&mut self, index: u64) {
         while self
             .spans
@@ -75,25 +75,25 @@ impl Outline {
         self.spans.clear();
     }
 
-    /// The term of an entry that is neither forgotten nor yet to come.
+    /// The term of an entry, which must be in the log and not forgotten.
     pub(crate) fn term(&self, index: u64) -> Option<u64> {
         Some(self.span(index)?.term)
     }
 
-    /// What the entries after `index` take; up to a span more.
+    /// The size of the entries after `index`, overestimated by at most one span.
     pub(crate) fn bytes_after(&self, index: u64) -> u64 {
         let before = self.span(index + 1).map(|span| span.before);
         self.bytes
             - before.unwrap_or_else(|| self.spans.front().map_or(self.bytes, |first| first.before))
     }
 
-    /// The terms of those entries, each with the first index that has it.
+    /// The first index and the term of each run of entries with the same term, within `indexes`.
     pub(crate) fn terms(&self, indexes: Range<u64>) -> Vec<(u64, u64)> {
         let mut terms: Vec<(u64, u64)> = Vec::new();
-        let behind = self
+        let after = self
             .spans
             .partition_point(|span| span.first <= indexes.start);
-        for span in self.spans.range(behind.saturating_sub(1)..) {
+        for span in self.spans.range(after.saturating_sub(1)..) {
             if span.first >= indexes.end {
                 break;
             }
@@ -105,7 +105,7 @@ impl Outline {
     }
 
     fn span(&self, index: u64) -> Option<Span> {
-        let behind = self.spans.partition_point(|span| span.first <= index);
-        self.spans.get(behind.checked_sub(1)?).copied()
+        let after = self.spans.partition_point(|span| span.first <= index);
+        self.spans.get(after.checked_sub(1)?).copied()
     }
 }

@@ -4,7 +4,7 @@
 //! turn that also logs the entry would delay the heartbeats. To Raft, pacing is a network delay.
 //!
 //! A single copy can still outlast the election timeout on a busy machine. So the leader first announces a grace period in its
-//! heartbeats, during which followers do not campaign and it does not step down. Leases are not extended.
+//! heartbeats, during which followers do not campaign and the leader does not step down. Leases are not extended.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use raft::eraftpb::{Message, MessageType};
 
 use crate::entry;
 
-/// Batching alone never makes an entry this large.
+/// An entry above this size counts as large. Batching alone never makes an entry this large.
 const LARGE_BYTES: usize = 32 << 20;
 const GRACE_PER_MIB: Duration = Duration::from_millis(40);
 /// The longest grace period that a follower grants; more than the largest entry needs.
@@ -25,12 +25,12 @@ pub(crate) struct Pacing {
     queue: VecDeque<Message>,
     may_send: bool,
     grace_until: Duration,
-    /// The ticks until an announcement has had time to leave.
+    /// The number of ticks until the announcement of a grace period is assumed to be sent.
     announcing_ticks: u8,
 }
 
 impl Pacing {
-    /// One of the queued large appends may leave.
+    /// Allows one of the queued large appends to be sent.
     pub(crate) fn tick(&mut self) {
         self.may_send = !self.queue.is_empty();
         self.announcing_ticks = self.announcing_ticks.saturating_sub(1);
@@ -46,7 +46,7 @@ impl Pacing {
         begins
     }
 
-    /// The rest of the grace period.
+    /// The remaining time of the grace period.
     pub(crate) fn grace(&self, now: Duration) -> Duration {
         self.grace_until.saturating_sub(now)
     }
@@ -65,7 +65,7 @@ impl Pacing {
                 .peekable();
             let waits = message.get_msg_type() == MessageType::MsgAppend
                 && (earlier.peek().is_some() || is_large(message));
-            // Raft repeats a probe after each heartbeat.
+            // Raft repeats a probing append after each heartbeat, so an append that is already queued is dropped.
             if waits && !earlier.any(|queued| span(queued) == span(message)) {
                 self.queue.push_back(std::mem::take(message));
             }

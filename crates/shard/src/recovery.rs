@@ -1,10 +1,10 @@
-//! From a snapshot and the records of the log to a running shard.
+//! Restarts a replica from its snapshot and the records of its log.
 
 use std::time::Duration;
 
 use base::Timestamp;
+use cluster_map::{ClusterMap, Membership};
 use keyspace::ShardState;
-use meta::{ClusterMap, Membership};
 use raft::eraftpb::HardState;
 use thiserror::Error;
 use wal::Body;
@@ -15,27 +15,28 @@ use crate::config::Config;
 use crate::effects::Effects;
 use crate::entry::{self, Content};
 use crate::log_store::LogStore;
-use crate::shard::{self, Shard};
+use crate::shard::{Shard, Start};
 use crate::snapshot::SnapshotMeta;
+use crate::{applier, peers, raft_node};
 
-/// Takes a shard's records in the order of the log and applies what is known to be committed, so
-/// that the log is never held in memory as a whole.
+/// Takes a replica's records in log order, and applies entries as soon as they are known to be committed. So the whole log is never in
+/// memory.
 pub struct Recovery {
     config: Config,
     log: LogStore,
     keyspace: ShardState,
     map: Option<ClusterMap>,
     applied: u64,
-    /// The last entry before the first that has met damage.
+    /// The last entry that was applied before any command failed on a damaged value: one that cannot be read from the disk.
     sound_index: u64,
-    term_starts: meta::TermStarts,
-    /// The log goes on from another entry than the snapshot's last: it was written before the snapshot
-    /// came from another replica, and what follows contradicts it.
+    term_starts: cluster_map::TermStarts,
+    /// Whether the log's entry at the snapshot's index has another term. That log was written before the snapshot arrived from another
+    /// replica, and its later entries contradict the snapshot.
     diverged: bool,
-    /// An entry was found behind others that are missing. They may have been replaced, and be gone with their segment; then that
-    /// one was replaced as well, by what comes later.
+    /// Set when an entry follows missing entries. That is not an error yet. A new leader may have overwritten the missing entries, after
+    /// which their log segment was deleted. In that case, later records overwrite this entry too.
     gap: Option<RecoveryError>,
-    /// The last entry that the log says is not needed.
+    /// The highest index of a purge record, which lets the disk drop the entries up to that index.
     purged: u64,
     replayed: Replayed,
     effects: Effects,
@@ -43,39 +44,39 @@ pub struct Recovery {
     skips_damaged_writes: bool,
 }
 
-/// Gets each slow entry of a replay, with the work that is left of it, and must call that once.
+/// A callback for each entry that takes long to replay. Its first argument describes the entry. It must call its second argument exactly
+/// once, which applies the rest of the entry.
 pub type SlowEntries<'s> = &'s mut dyn FnMut(&Applying, &mut dyn FnMut());
 
-/// How much a recovery had to do.
+/// The amount of log that a recovery has replayed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Replayed {
-    /// Entries that came after the snapshot.
+    /// The number of entries after the snapshot.
     pub entries: u64,
-    /// Their bytes.
+    /// The total size of their payloads.
     pub bytes: u64,
 }
 
-/// The records do not make a log. The files were mixed up or Piccolo has a bug; the node must not
-/// start on them.
+/// The records do not form a valid log, or cannot be applied. The node must not start with them.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum RecoveryError {
-    /// Entries between two that are there are missing.
+    /// The log has a gap.
     #[error("entry {found} follows entry {last}: entries between them are missing")]
     Gap {
         /// The last entry before the gap.
         last: u64,
-        /// The first one after it.
+        /// The first entry after the gap.
         found: u64,
     },
-    /// The log says that a snapshot exists which is newer than the one that was found.
+    /// The log refers to a snapshot that is newer than the newest one on the disk.
     #[error("the log needs the snapshot at entry {needed}, but the newest one found is at {found}")]
     SnapshotMissing {
-        /// The entry that the log names.
+        /// The index of the snapshot that the log refers to.
         needed: u64,
-        /// The entry of the newest snapshot.
+        /// The index of the newest snapshot on the disk.
         found: u64,
     },
-    /// The only voter cannot apply a committed write, which may be acknowledged.
+    /// The only voter cannot apply a committed write, which may have been acknowledged.
     #[error(
         "a logged write needs a value that is damaged on disk ({0}), and the shard has no other voter. Start again if \
          the error may have passed, or restore that file in `values` from a copy. Otherwise start once with \
@@ -96,7 +97,7 @@ pub enum RecoveryError {
 }
 
 impl Recovery {
-    /// Begins with the newest snapshot of the replica.
+    /// Starts from the replica's newest snapshot.
     pub fn new(config: Config, snapshot: &SnapshotMeta, keyspace: ShardState) -> Recovery {
         Recovery {
             config,
@@ -116,26 +117,25 @@ impl Recovery {
         }
     }
 
-    /// Begins with a replica that was made empty and has had no snapshot yet. Its log holds no entries, but
-    /// maybe a vote.
+    /// Starts a replica that was created empty and has not received a snapshot yet. Its log has no entries, but may have a vote.
     pub fn unfilled(config: Config, keyspace: ShardState) -> Recovery {
         let nothing = SnapshotMeta {
             term: 0,
             index: 0,
             membership: Membership::default(),
             map: None,
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
         };
         Recovery::new(config, &nothing, keyspace)
     }
 
-    /// Supplies the snapshot's content late. Must precede the first entry after the snapshot.
+    /// Supplies the snapshot's state, if that was not passed to the constructor. Call it before the first entry after the snapshot.
     pub fn set_keyspace(&mut self, keyspace: ShardState) {
         assert_eq!(self.replayed.entries, 0, "no entry was replayed yet");
         self.keyspace = keyspace;
     }
 
-    /// The state so far. Only where its values are stored may be changed.
+    /// The state so far. The caller may only move values between memory and disk.
     pub fn keyspace_mut(&mut self) -> &mut ShardState {
         &mut self.keyspace
     }
@@ -143,7 +143,7 @@ impl Recovery {
     /// Takes the next record of this replica.
     ///
     /// # Errors
-    /// [`RecoveryError`] when it does not fit those before it.
+    /// [`RecoveryError`] if the record is inconsistent with the earlier ones.
     pub fn record(&mut self, body: &Body<'_>) -> Result<(), RecoveryError> {
         self.record_with(body, &mut |_, rest| rest())
     }
@@ -151,14 +151,14 @@ impl Recovery {
     /// As [`Recovery::record`], for a driver that keeps track of slow entries.
     ///
     /// # Errors
-    /// The same.
+    /// As for [`Recovery::record`].
     pub fn record_with(
         &mut self,
         body: &Body<'_>,
         slow: SlowEntries<'_>,
     ) -> Result<(), RecoveryError> {
         match *body {
-            // The snapshot has it already, but not what came after it and contradicted it.
+            // The state already covers this entry. The record still replaces all later entries that were read before it.
             Body::Entry { index, term, .. } if index <= self.applied => {
                 self.log.truncate(self.applied + 1);
                 self.gap = None;
@@ -198,7 +198,7 @@ impl Recovery {
                     found,
                 });
             }
-            // Behind it the log goes on from the snapshot.
+            // The entries after this record continue from the snapshot.
             Body::Snapshot { index, .. } if index >= self.log.base() => self.diverged = false,
             Body::Purge { index } => self.purged = self.purged.max(index),
             Body::Snapshot { .. } | Body::Other { .. } => {}
@@ -213,18 +213,18 @@ impl Recovery {
         Ok(())
     }
 
-    /// What was replayed so far.
+    /// The amount of log that was replayed so far.
     pub fn replayed(&self) -> Replayed {
         self.replayed
     }
 
-    /// The log is read to its end. For a sole voter, tells what is to be durable before it starts.
+    /// Completes the replay after the last record. For a sole voter, returns a hard state record that must be durable before it starts.
     ///
-    /// It leads at once, with nobody to ask, in the term after the last one on its disk. Were that lost in a crash, it would lead in the same
-    /// term again. So each start takes a new term, if the disk has room for that.
+    /// A sole voter leads at once, in the term after the last one on its disk. If that term were lost in a crash, it would lead in the
+    /// same term again. So each start records a new term, if the disk has space for it.
     ///
     /// # Errors
-    /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] when entries are gone.
+    /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] if entries are missing.
     pub fn settle(&mut self) -> Result<Option<Body<'static>>, RecoveryError> {
         if let Some(gap) = self.gap.take() {
             return Err(gap);
@@ -245,7 +245,7 @@ impl Recovery {
             hard_state.term = last_term;
             hard_state.vote = 0;
         }
-        let leads = shard::is_sole_voter(self.log.membership(), self.config.replica);
+        let leads = raft_node::is_sole_voter(self.log.membership(), self.config.replica);
         if leads {
             hard_state.term += 1;
             hard_state.vote = 0;
@@ -260,7 +260,7 @@ impl Recovery {
         self.skips_damaged_writes = skips;
     }
 
-    /// The replica, once what [`Recovery::settle`] told is durable.
+    /// Starts the replica. Call it once the record from [`Recovery::settle`], if any, is durable.
     ///
     /// # Errors
     /// Those of [`Recovery::settle`], if that was not called, and [`RecoveryError::Unreadable`].
@@ -268,15 +268,20 @@ impl Recovery {
         if !self.is_settled {
             self.settle()?;
         }
-        // What is not known to be committed may yet be, and then comes before all that is proposed.
+        // Entries that are not known to be committed may still commit, so new entries must not get earlier timestamps.
         let tail = self.log.iter().filter_map(entry::stamp);
         let stamp = tail.fold(self.keyspace.stamp(), Timestamp::max);
-        let (untold, last_index) = (self.untold(), self.log.last());
-        let mut shard = Shard::start(self.config, self.log, self.applied, stamp, self.map, now);
-        shard.maxmemory = self.keyspace.eviction().limit_bytes;
-        shard.note_untold(untold);
-        shard.restore_terms(self.term_starts);
-        let replay = (self.sound_index, last_index);
+        let replay = (self.sound_index, self.log.last());
+        let start = Start {
+            records: self.missing_records(),
+            applied: self.applied,
+            stamp,
+            map: self.map,
+            term_starts: self.term_starts,
+            maxmemory: self.keyspace.eviction().limit_bytes,
+            is_restart: true,
+        };
+        let mut shard = Shard::start(self.config, self.log, start, now);
         shard.note_replay(&mut self.keyspace, replay, self.skips_damaged_writes);
         match shard.take_failure() {
             Some(failure) => Err(failure),
@@ -284,10 +289,10 @@ impl Recovery {
         }
     }
 
-    /// The state after that entry, whether it is known to be committed or not.
+    /// Returns the state after entry `index`, whether or not that entry is known to be committed.
     ///
     /// # Errors
-    /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] when the log does not reach it.
+    /// [`RecoveryError::Gap`] or [`RecoveryError::Short`] if the log does not reach that entry.
     pub fn into_state_at(mut self, index: u64) -> Result<ShardState, RecoveryError> {
         self.log.set_hard_state(HardState {
             commit: index,
@@ -297,18 +302,19 @@ impl Recovery {
         Ok(self.keyspace)
     }
 
-    /// What the log does not tell yet of the snapshot that the replica begins with: the process ended between the two.
+    /// The records about the starting snapshot that the log lacks, because the process ended after saving the snapshot and before logging
+    /// it.
     ///
-    /// Without it the next start would take what the replica appends from now on for a part of what the snapshot contradicts, and
-    /// the disk would keep for good what the snapshot holds.
-    fn untold(&self) -> Vec<Body<'static>> {
+    /// Without them, the next start would discard newly appended entries as contradicting the snapshot, and the disk would keep the
+    /// entries that the snapshot covers forever.
+    fn missing_records(&self) -> Vec<Body<'static>> {
         let (term, index) = (self.log.base_term(), self.log.base());
         if self.purged >= index {
             return Vec::new();
         }
-        let cut = self.diverged.then_some(Body::Truncate { index: index + 1 });
+        let truncate = self.diverged.then_some(Body::Truncate { index: index + 1 });
         let snapshot = [Body::Snapshot { term, index }, Body::Purge { index }];
-        cut.into_iter().chain(snapshot).collect()
+        truncate.into_iter().chain(snapshot).collect()
     }
 
     fn apply_committed(&mut self, slow: SlowEntries<'_>) {
@@ -323,17 +329,17 @@ impl Recovery {
                     let effects = &mut self.effects;
                     apply::replay(entry.index, bytes, &mut self.keyspace, effects, slow);
                     effects.discarded.clear();
-                    shard::follow_settings(self.map.as_mut(), &self.keyspace);
+                    crate::map_settings::follow_settings(self.map.as_mut(), &self.keyspace);
                 }
                 Content::Members(change) => {
                     let mut membership = self.log.membership().clone();
-                    shard::change_membership(&mut membership, change);
+                    peers::change_membership(&mut membership, change);
                     self.log.set_membership(membership);
                 }
                 Content::Meta(bytes) => {
                     if let Some(map) = &mut self.map {
-                        // A change that the map did not allow was refused then as now.
-                        drop(shard::apply_change(
+                        // If the map rejects the change now, it also rejected it when the entry was first applied.
+                        drop(applier::apply_change(
                             map,
                             entry.index,
                             bytes,

@@ -1,13 +1,13 @@
 //! Applies committed entries to a snapshot, without a replica.
 
-use commands::log::BatchHeader;
+use engine::log::BatchHeader;
 use keyspace::{LogPosition, ShardState};
 
 use crate::effects::Effects;
 use crate::snapshot::SnapshotMeta;
-use crate::{apply, entry, shard};
+use crate::{apply, entry, lost_voters};
 
-/// See the module. It follows neither the members nor the cluster map.
+/// A state to which log entries are applied one by one. It tracks neither the membership nor the cluster map.
 pub struct Replay {
     /// The state after `position`.
     pub state: ShardState,
@@ -16,14 +16,15 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins with a snapshot.
+    /// Starts from the state of a snapshot.
     pub fn new(meta: &SnapshotMeta, state: ShardState) -> Replay {
         let (term, index) = (meta.term, meta.index);
         let position = LogPosition { term, index };
         Replay { state, position }
     }
 
-    /// What an entry makes of a [history](ShardState::history), without applying it.
+    /// The [running hash of the applied entries](ShardState::history) after the entry with this `payload`, given the hash `history` before
+    /// it. The entry is not applied.
     pub fn history_after(history: u64, payload: &[u8]) -> u64 {
         let header = entry::batch_of(payload).and_then(|mut it| BatchHeader::decode(&mut it).ok());
         header.map_or(history, |it| it.extend_history(history))
@@ -35,7 +36,7 @@ impl Replay {
             let (state, effects) = (&mut self.state, &mut Effects::default());
             apply::replay(position.index, batch, state, effects, &mut |_, rest| rest());
         } else if let Some(change) = entry::change_of(payload) {
-            shard::restore_settings(&change, &mut self.state);
+            lost_voters::restore_settings(&change, &mut self.state);
         }
         self.position = position;
     }

@@ -1,4 +1,4 @@
-//! What a session hands to a shard, and what it gets back.
+//! The requests that a session sends to a shard, and their responses.
 
 mod encoding;
 
@@ -9,53 +9,56 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use base::layout::OrZero;
 use base::{Db, NodeId};
 use bytes::Bytes;
-use commands::blocking::{Wait, may_serve};
-use commands::cross::commit::{RUN, SEAL};
-use commands::cross::{EXPECT, GUARD, protocol};
-use commands::log::{decode, decode_logged};
-use commands::messages::{PUBLISH, QUEUED, RELAY};
-use commands::no_op::Reading;
-use commands::watch::{ASK, Question};
-use commands::{Command, Flags, Reply, ScriptObserver, growth, pinned, returned};
+use engine::blocking::{Wait, may_serve};
+use engine::cross::commit::{RUN, SEAL};
+use engine::cross::{EXPECT, GUARD, protocol};
+use engine::log::{decode, decode_logged};
+use engine::messages::{PUBLISH, QUEUED, RELAY};
+use engine::no_op::Reading;
+use engine::watch::{ASK, Question};
+use engine::{Command, Flags, Reply, ScriptObserver, growth, pinned, returned};
 use keyspace::{Keyspace, Lookups, ShardState, tier};
 
 pub use self::encoding::CommandsError;
 use crate::{Confirmation, Priority};
 
-/// Tells a request from others; the driver chooses it and finds the waiting session by it.
+/// Identifies a request. The driver chooses it, and uses it to find the waiting session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Ticket(pub u64);
 
 impl Ticket {
-    /// Stands for a request that is answered already. Its response is dropped.
+    /// The ticket of a placeholder for a request that is already answered. Its response is dropped.
     pub const ANSWERED: Ticket = Ticket(u64::MAX);
 }
 
 /// Commands of one session that take effect in their order, together with its [`Ticket`].
 #[derive(Debug)]
 pub struct Request {
-    /// Whose request this is.
+    /// Identifies the request in its [`Response`].
     pub ticket: Ticket,
-    /// What is asked for.
+    /// The commands to run.
     pub commands: Commands,
 }
 
-/// What became of a [`Request`].
+/// The outcome of a [`Request`].
 #[derive(Debug)]
 pub struct Response {
-    /// Whose request this answers.
+    /// The ticket of the request.
     pub ticket: Ticket,
-    /// One reply for each command, in order, or why none of them was taken. A request of reads has fewer replies once they have
-    /// grown over [`Response::LIMIT_BYTES`]. Before format 3, so has one with writes, all of which took effect even so.
-    /// A term precedes [unconfirmed](Confirmation::Later) replies.
+    /// One reply for each command, in order, or the reason why there are none.
+    ///
+    /// A read-only request gets fewer replies if they exceed [`Response::LIMIT_BYTES`]. Before format 3 that also holds for a request with
+    /// writes, although all its writes took effect. If the leader has answered a read [before a majority confirmed its
+    /// leadership](Confirmation::Later), its term precedes the replies.
     pub outcome: Result<Vec<Reply<'static>>, Refusal>,
-    /// The request's commands, so that those that halted can be sent elsewhere, and their memory can be used again. They are
-    /// emptied after any refusal but [`Refusal::NotLeader`] and [`Refusal::DiskFull`].
+    /// The request's commands, returned so that those that the shard did not run can be sent again, and so that their memory can be reused.
+    /// They are cleared after any refusal except [`Refusal::NotLeader`] and [`Refusal::DiskFull`].
     pub commands: Commands,
 }
 
 impl Response {
-    /// Once the replies of one request take this much, the reads after its last write do not run: the replies exist all at once.
+    /// Once the replies to one request reach this size, the reads after its last write do not run. All replies are in memory at the same
+    /// time.
     pub const LIMIT_BYTES: usize = 256 << 20;
 }
 
@@ -64,25 +67,25 @@ impl Response {
 pub enum Refusal {
     /// This replica does not lead the shard. It is certain that the request had no effect.
     NotLeader {
-        /// Who does, as far as is known here.
+        /// The leader's node, if this replica knows it.
         leader: Option<NodeId>,
     },
-    /// The log has no room for it: the disk is full. It had no effect.
+    /// The disk is full, so the request could not be logged. It had no effect.
     DiskFull,
-    /// Too much waits already. It had no effect.
+    /// The shard is overloaded. The request had no effect.
     Busy,
     /// A script has run for longer than `busy-reply-threshold`. The request had no effect.
     ScriptBusy,
-    /// No leader could be reached in time. It had no effect.
+    /// No leader could be reached in time, or the node is stopping and has ended a long script. The request had no effect.
     Unreachable,
-    /// The leader went away after it had taken the request: it may have taken effect, may do so later, or
-    /// never.
+    /// The leader was lost after it had accepted the request. The request may have taken effect, may do so later, or may never do so.
     Uncertain,
-    /// The leader is not in the term that the request [is to confirm](Confirmation::Of). It had no effect.
+    /// The leader is not in the term that the request [requires](Confirmation::Of). The request had no effect.
     OtherTerm,
 }
 
-// Kind 0 stands for replies in the outcome of a forwarded request. Kind 6 needs format 3, and kind 7 format 5.
+// When the outcome of a forwarded request is encoded, tag 0 means that it has replies, so refusals start at 1. Tag 6 needs format 3, and
+// tag 7 format 5.
 base::tagged!(Refusal, "outcome", {
     1 => NotLeader { leader: OrZero },
     2 => DiskFull,
@@ -98,27 +101,29 @@ base::tagged!(Refusal, "outcome", {
 pub struct HangUp(Arc<AtomicU8>);
 
 impl HangUp {
-    /// The client has closed its connection.
+    /// Records that the client has closed its connection.
     pub fn set(&self) {
         self.0.fetch_or(1, Ordering::Relaxed);
     }
 
-    /// The client has closed its connection after waiting for a reply, so it may have sent its request again.
+    /// Records that the client has closed its connection after waiting for a reply, so it may have sent its request again.
     pub fn give_up(&self) {
         self.0.fetch_or(2, Ordering::Relaxed);
     }
 
-    /// The client has closed its connection after waiting for a reply, but may still be reading.
+    /// Records that the client's input has ended after it had waited a while for a reply. Unlike after `give_up`, the client may have only
+    /// half-closed its connection, and may still read replies.
     pub fn set_late(&self) {
         self.0.fetch_or(8, Ordering::Relaxed);
     }
 
-    /// See [`HangUp::set_late`].
+    /// Whether [`HangUp::set_late`] was called.
     pub fn is_late(&self) -> bool {
         self.0.load(Ordering::Relaxed) & 8 != 0
     }
 
-    /// The server ends the client's blocking command, which is to take nothing more. Until that is reset, the client counts as having given up.
+    /// Sets whether the server is cancelling the client's blocking command, which must then pop nothing. Meanwhile the client counts as
+    /// having given up.
     pub fn set_withdrawn(&self, is_withdrawn: bool) {
         match is_withdrawn {
             true => self.0.fetch_or(4, Ordering::Relaxed),
@@ -126,80 +131,84 @@ impl HangUp {
         };
     }
 
-    /// See [`HangUp::set_withdrawn`].
+    /// Whether the server is [cancelling](HangUp::set_withdrawn) the client's blocking command.
     pub fn is_withdrawn(&self) -> bool {
         self.0.load(Ordering::Relaxed) & 4 != 0
     }
 
-    /// Whether it has closed its connection.
+    /// Whether the client has closed its connection, or its blocking command is being cancelled.
     pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed) != 0
     }
 
-    /// Whether it has [given up](HangUp::give_up).
+    /// Whether the client has [given up](HangUp::give_up) on its request.
     pub fn has_given_up(&self) -> bool {
         self.0.load(Ordering::Relaxed) & (2 | 4) != 0
     }
 }
 
-/// What a client wants to learn about its own commands while they run.
+/// The properties of a client that affect how its commands are run and observed.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    /// Receives the calls of its scripts.
+    /// Receives the commands that the client's scripts call.
     pub scripts: Option<ScriptObserver>,
-    /// Its id, if the notifications of its writes are to be marked as its own (`CLIENT TRACKING NOLOOP`).
+    /// The client's id, if the notifications of its writes must be marked with it (`CLIENT TRACKING NOLOOP`).
     pub marks_writes: Option<u64>,
-    /// It tracks the keys that its scripts read.
+    /// Whether the client tracks the keys that its scripts read.
     pub tracks: bool,
-    /// A client monitors the calls of its scripts.
+    /// Whether some client runs `MONITOR`, and so must see the calls of this client's scripts.
     pub shows_calls: bool,
     /// Set by [`Commands::decode`] if one of the commands may run a script.
     pub may_run_scripts: bool,
-    /// It has found this node by Sentinel discovery, and must be sent to another one soon after this one is cut off.
+    /// Whether the client has found this node by Sentinel discovery. If this node is partitioned away, the client must soon be sent to
+    /// another one.
     pub rediscovers: bool,
 }
 
-/// A run of commands.
+/// A sequence of commands from one session.
 ///
-/// Where some of them write, reads that follow a write of the same session ride along: they run when the entry that holds the
-/// writes is applied, each at its place, and so see all that stands before it.
+/// If some of them write, the reads run when the entry with the writes is applied. Each read runs at its position in the sequence, and so
+/// sees the writes before it.
 #[derive(Debug, Default)]
 pub struct Commands(Option<Box<Fields>>);
 
-/// The content of [`Commands`]. It is boxed, because a request is moved about twenty times on its way.
+/// The content of [`Commands`]. It is boxed, because a request is moved about twenty times before it is answered.
 #[derive(Debug)]
 pub struct Fields {
-    /// The writes as they stand in a log entry, with the [logged reads](Commands::log_reads).
+    /// The writes in their log encoding, together with the [logged reads](Commands::log_reads): reads that go into the log because a write
+    /// follows them.
     pub(crate) writes: Writes,
     /// The other reads, in the same encoding; they never reach the log.
     pub(crate) reads: Vec<u8>,
-    /// Which of the two each command is.
+    /// For each command, whether it is in `writes` or in `reads`.
     pub(crate) order: Vec<Access>,
-    /// See [`Commands::waits`].
+    /// Whether one of the commands is a blocking command that may wait for data.
     waits: bool,
     /// A blocking command was added with [`Commands::push_at_once`].
     is_at_once: bool,
-    /// See [`Commands::set_trial`].
+    /// Whether the commands must run as a trial: on the leader, before they are logged.
     is_trial: bool,
     /// Whether a write may make the data grow.
     grows: bool,
-    /// Whether [`Commands::growth_bytes`] or [`Commands::reply_bytes`] has anything to predict.
+    /// Whether some command has a rule that predicts how much data it adds ([`Commands::growth_bytes`]), or how large its reply is
+    /// ([`Commands::reply_bytes`]).
     amplifies: bool,
-    /// See [`Commands::may_serve`].
+    /// Whether some command may add data that a blocked client waits for.
     may_serve: bool,
-    /// Its last command may be a [no-op](commands::no_op).
+    /// Whether the last command may be a [no-op](engine::no_op): a write that changes nothing, such as a pop from an absent key.
     ends_with_no_op: bool,
-    /// Some of the `writes` are reads.
+    /// Whether `writes` includes logged reads.
     has_logged_reads: bool,
-    /// See [`Commands::find_pops`].
+    /// Whether one of the writes may pop data; `None` until [`Commands::find_pops`] is called.
     pops: Option<bool>,
-    /// See [`Commands::set_no_touch`].
+    /// Whether the reads, except `TOUCH`, leave the access times of their keys unchanged.
     pub(crate) no_touch: bool,
-    /// See [`Commands::allow_stale`].
+    /// Whether a follower may answer from its own, possibly stale, state.
     pub(crate) stale: bool,
-    /// See [`Commands::keep_replies`].
+    /// Set if all replicas must keep the replies for the node that forwards the commands. That node no longer needs the replies to its
+    /// requests below this id.
     pub(crate) confirmed: Option<u64>,
-    /// How the leader is confirmed for them.
+    /// How these commands get the proof that a majority is still in the leader's term: on their own, or shared with another request.
     pub confirmation: Confirmation,
     hang_up: Option<HangUp>,
     pub(crate) caller: Caller,
@@ -260,7 +269,7 @@ impl DerefMut for Commands {
     }
 }
 
-/// Encoded writes. They are needed until the request is answered: it may have to be sent elsewhere.
+/// Encoded writes. They are kept until the request is answered, because it may have to be sent to another leader.
 #[derive(Clone, Debug)]
 pub(crate) enum Writes {
     Own(Vec<u8>),
@@ -287,7 +296,7 @@ impl Deref for Writes {
 }
 
 impl Writes {
-    /// Frees these bytes and uses `same`, which are equal.
+    /// Frees these bytes, and refers to the equal bytes `same` instead.
     pub(crate) fn share(&mut self, same: Bytes) {
         debug_assert!(**self == *same);
         *self = Writes::Shared(Box::new(same));
@@ -316,22 +325,23 @@ pub(crate) enum Access {
     Read,
 }
 
-/// Whether it is a write that may make the data grow. What a transaction does is not looked at.
+/// Whether the command is a write that may make the data grow. Every transaction counts as one, whatever its commands.
 fn may_grow(command: &Command, args: &[&[u8]]) -> bool {
     command.spec.flags.contains(Flags::DENYOOM)
         || protocol::may_grow(command, args)
-        || command.id == commands::transaction::EXEC.id
-        || command.id == commands::import::IMPORT.id
+        || command.id == engine::transaction::EXEC.id
+        || command.id == engine::import::IMPORT.id
         || [PUBLISH.id, QUEUED.id, RELAY.id].contains(&command.id)
 }
 
-/// Whether the growth or the reply of a call is predicted.
+/// Whether a call has a rule that predicts how much data it adds, or how large its reply is.
 #[inline]
 fn may_amplify(command: &Command, args: &[&[u8]]) -> bool {
     growth::is_predicted(command, args) || returned::is_predicted(command, args)
 }
 
-/// A leader's estimate for a call. If it needs values from the disk, it is at least their size.
+/// The leader's estimate of a size for a call, as `predict` computes it. If `predict` needs values from the disk, the estimate is at least
+/// the size of those values.
 fn estimate(
     keyspace: &Keyspace,
     (command, db, args): (&Command, Db, &[&[u8]]),
@@ -361,22 +371,23 @@ impl Commands {
         } else {
             (Access::Read, &mut it.reads)
         };
-        commands::log::encode(out, command.id, db, &args[1..]);
+        engine::log::encode(out, command.id, db, &args[1..]);
         it.order.push(access);
         it.waits |= may_wait(command, args);
         it.may_serve |= may_serve(&command.spec);
-        // Only a guard may precede them, so an ordinary pipeline asks twice.
+        // A request can be answered without an entry only if all its commands are no-ops, except for a leading `GUARD`. So a command after
+        // the first two is checked only if the one before it may be a no-op.
         it.ends_with_no_op =
             (it.ends_with_no_op || it.order.len() <= 2) && (command.spec.no_op)(args).is_some();
     }
 
-    /// Adds a command that does what it can at once, and does not wait.
+    /// Adds a command in its non-blocking form: it returns at once if it finds no data.
     pub fn push_at_once(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
         self.push(command, db, args);
         self.is_at_once |= std::mem::take(&mut self.waits);
     }
 
-    /// Moves the reads that a write follows into the log, so that every replica can halt the write if one fails. Needs format 5.
+    /// Moves the reads that precede a write into the log, so that every replica skips the write if such a read fails. Needs format 5.
     #[inline]
     pub fn log_reads(&mut self) {
         if !self.reads.is_empty() && self.has_writes() {
@@ -416,7 +427,7 @@ impl Commands {
         (it.writes, it.reads) = (Writes::Own(logged), unlogged);
     }
 
-    /// Frees the encoded writes, and uses `same`, which are equal.
+    /// Frees the encoded writes, and refers to the equal bytes `same` instead.
     pub fn share_writes(&mut self, same: Bytes) {
         self.writes.share(same);
     }
@@ -424,21 +435,23 @@ impl Commands {
     /// Puts a write without arguments before the commands.
     pub fn prepend(&mut self, command: &Command) {
         let mut write = Vec::new();
-        commands::log::encode(&mut write, command.id, Db::default(), &[]);
+        engine::log::encode(&mut write, command.id, Db::default(), &[]);
         self.writes.to_mut().splice(..0, write);
         self.order.insert(0, Access::Write);
     }
 
-    /// Puts an [`EXPECT`] with that argument before the commands.
+    /// Puts an [`EXPECT`] before the commands. `belief` encodes the slots that the coordinator thinks the shard owns, and `EXPECT` makes
+    /// the shard return the request if that is wrong.
     pub fn expect(&mut self, belief: &[u8]) {
         let mut expect = Vec::new();
-        commands::log::encode(&mut expect, EXPECT.id, Db::default(), &[belief]);
+        engine::log::encode(&mut expect, EXPECT.id, Db::default(), &[belief]);
         self.reads.splice(..0, expect);
         self.order.insert(0, Access::Read);
     }
 
-    /// Puts a [`GUARD`] before the commands, if a write follows another command, or with `always` if there is any write. Returns
-    /// whether it did.
+    /// Puts a [`GUARD`] before the commands, which keeps the later commands from running once the shard has returned one unrun, as for a
+    /// locked key. The guard is added if a write follows another command, or with `always` if there is any write. Returns whether it was
+    /// added.
     pub fn guard(&mut self, always: bool) -> bool {
         if !self
             .order
@@ -449,7 +462,7 @@ impl Commands {
             return false;
         }
         let mut guard = Vec::new();
-        commands::log::encode(
+        engine::log::encode(
             &mut guard,
             GUARD.id,
             Db::default(),
@@ -460,17 +473,18 @@ impl Commands {
         true
     }
 
-    /// They are one script or transaction that has halted as [slow](commands::cross::Halt::Slow), and is to run as a [`Trial`](crate::Trial).
+    /// Marks the commands to run as a [`Trial`](crate::Trial): on the leader before they are logged, so that they can be killed. They are
+    /// one script or transaction that was rolled back in the log for being [too slow](engine::cross::Halt::Slow).
     pub fn set_trial(&mut self) {
         self.is_trial = true;
     }
 
-    /// See [`Commands::set_trial`].
+    /// Whether the commands must run as a [trial](Commands::set_trial).
     pub fn is_trial(&self) -> bool {
         self.is_trial
     }
 
-    /// What they ask about a running script, if they are a call of [`ASK`].
+    /// If the request is a call of the internal command [`ASK`], its question about a running script, such as a request to kill it.
     pub fn question(&self) -> Option<Question> {
         if base::varint::take(&mut self.as_reads()?) != Ok(ASK.id.0.into()) {
             return None;
@@ -480,12 +494,13 @@ impl Commands {
         Question::decode(args[1])
     }
 
-    /// Whether they are a call of [`BARRIER`](commands::messages::BARRIER).
+    /// Whether the request is a call of [`BARRIER`](engine::messages::BARRIER), which returns the applied index. The caller's node holds
+    /// that reply until it has delivered the shard's events up to that index.
     pub fn is_barrier(&self) -> bool {
-        base::varint::take(&mut &self.reads[..]) == Ok(commands::messages::BARRIER.id.0.into())
+        base::varint::take(&mut &self.reads[..]) == Ok(engine::messages::BARRIER.id.0.into())
     }
 
-    /// Whether they commit a transaction that is or may be decided.
+    /// Whether the request commits a cross-shard transaction that is, or may be, already decided.
     pub fn commits(&self) -> bool {
         let first = base::varint::take(&mut &self.writes[..]);
         [&protocol::COMMIT, &RUN]
@@ -493,23 +508,23 @@ impl Commands {
             .any(|it| first == Ok(it.id.0.into()))
     }
 
-    /// Whether this is one call that waits until a key has something for it.
+    /// Whether the request is a single blocking command.
     pub fn waits(&self) -> bool {
         self.waits && self.len() == 1
     }
 
-    /// Whether any of them may give a key what somebody waits for.
+    /// Whether any command may add data that a blocked client waits for.
     pub fn may_serve(&self) -> bool {
         self.may_serve && self.has_writes()
     }
 
-    /// Whether [`Commands::no_op_replies`] may return any.
+    /// Whether [`Commands::no_op_replies`] may return replies.
     #[inline]
     pub fn may_be_no_ops(&self) -> bool {
         self.ends_with_no_op && self.reads.is_empty() && !self.has_logged_reads
     }
 
-    /// Their replies, if all are [no-ops](commands::no_op) in that state.
+    /// The replies, if all commands are [no-ops](engine::no_op) in that state.
     pub fn no_op_replies(
         &self,
         state: &ShardState,
@@ -522,14 +537,14 @@ impl Commands {
         {
             replies.push(match command.id == GUARD.id {
                 true => Reply::Ok,
-                false => commands::no_op::reply(state, (command, db, &args), reading)?,
+                false => engine::no_op::reply(state, (command, db, &args), reading)?,
             });
         }
         (state.metrics).note_lookups(Lookups::of_thread().since(before));
         self.may_be_no_ops().then_some(replies)
     }
 
-    /// The writes among them, each with its database and its arguments, the name among them.
+    /// Visits each write with its database and its arguments, which include the command's name.
     pub fn for_each_write(&self, mut visit: impl FnMut(&'static Command, Db, &[&[u8]])) {
         let (mut bytes, mut args): (&[u8], _) = (&self.writes, Vec::new());
         while !bytes.is_empty() {
@@ -540,7 +555,7 @@ impl Commands {
         }
     }
 
-    /// All of them in their order, as [`Commands::for_each_write`] shows the writes.
+    /// Visits all commands in order, with the same arguments as [`Commands::for_each_write`].
     pub fn for_each(&self, mut visit: impl FnMut(&'static Command, Db, &[&[u8]])) {
         let (mut writes, mut reads, mut args) = (&self.writes[..], &self.reads[..], Vec::new());
         for access in &self.order {
@@ -553,10 +568,10 @@ impl Commands {
         }
     }
 
-    /// The only command, its database and its arguments, the name among them.
+    /// The only command, with its database and its arguments, which include its name.
     ///
     /// # Panics
-    /// If there is none.
+    /// If there is no command.
     pub fn call(&self) -> (&'static Command, Db, Vec<&[u8]>) {
         let mut bytes: &[u8] = if self.has_writes() {
             &self.writes
@@ -568,39 +583,42 @@ impl Commands {
         (command, db, args)
     }
 
-    /// One call that does what it can at once, and does not wait.
+    /// A request of one command in its [non-blocking form](Commands::push_at_once).
     pub fn at_once(command: &Command, db: Db, args: &[&[u8]]) -> Commands {
         let mut commands = Commands::default();
         commands.push_at_once(command, db, args);
         commands
     }
 
-    /// The same as an attempt of this blocking command.
+    /// A non-blocking attempt on behalf of this blocking request. Its replies are kept by all replicas if those of this request are
+    /// ([`Commands::confirmed`]).
     pub fn attempt(&self, command: &Command, db: Db, args: &[&[u8]]) -> Commands {
         let mut commands = Commands::at_once(command, db, args);
         commands.confirmed = self.confirmed;
         commands
     }
 
-    /// With an id, all replicas keep the replies for the node that forwards the commands. That node no longer needs the replies
-    /// to its requests below this id. Needs format 4.
+    /// With `Some(id)`, all replicas keep the replies for the node that forwards the commands. That node also confirms that it no longer
+    /// needs the replies to its requests below `id`. Needs format 4.
     pub fn keep_replies(&mut self, confirmed: Option<u64>) {
         self.confirmed = confirmed;
     }
 
-    /// See [`Commands::keep_replies`].
+    /// If all replicas must [keep the replies](Commands::keep_replies): the request id below which the forwarding node no longer needs any.
     pub fn confirmed(&self) -> Option<u64> {
         self.confirmed
     }
 
-    /// Their claim to the last space of a full log. `keyspace` is the leader's.
+    /// The priority of these commands when the log is almost out of space. `keyspace` is the leader's.
     pub fn priority(&self, keyspace: &ShardState) -> Priority {
         if self.grows {
             return Priority::Data;
         }
         let mut releases_locks = true;
         self.for_each_write(|command, _, args| {
-            // Coordinators also release what a full disk has refused to lock, as often as their clients retry.
+            // A command that commits or releases a transaction gets `Priority::Recovery` only if that transaction holds locks here. A
+            // coordinator also sends a release after a full disk has refused its request for the locks, and does so on every retry of the
+            // client.
             let is_held = |id| keyspace.locks.holder(id).is_some();
             releases_locks &= [protocol::RESOLVE.id, SEAL.id].contains(&command.id)
                 || [protocol::COMMIT.id, protocol::RELEASE.id, RUN.id].contains(&command.id)
@@ -612,7 +630,7 @@ impl Commands {
         }
     }
 
-    /// The reads, except TOUCH, do not count as uses of their keys. Nodes of format 1 cannot decode such a request.
+    /// Keeps the reads, except `TOUCH`, from updating the access times of their keys. Nodes of format 1 cannot decode such a request.
     pub fn set_no_touch(&mut self) {
         self.no_touch = true;
     }
@@ -622,22 +640,22 @@ impl Commands {
         self.hang_up = Some(hang_up.clone());
     }
 
-    /// See [`Commands::set_hang_up`].
+    /// The state of the client's connection, if it was [set](Commands::set_hang_up).
     pub fn hang_up(&self) -> Option<&HangUp> {
         self.hang_up.as_ref()
     }
 
-    /// Says what their client wants to learn about them.
+    /// Sets the properties of the client that sent the commands.
     pub fn set_caller(&mut self, caller: &Caller) {
         self.caller.clone_from(caller);
     }
 
-    /// What their client wants to learn about them.
+    /// The properties of the client that sent the commands.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
 
-    /// Whether their client has closed its connection.
+    /// Whether the client has closed its connection.
     pub fn is_abandoned(&self) -> bool {
         self.hang_up.as_ref().is_some_and(HangUp::is_set)
     }
@@ -645,7 +663,8 @@ impl Commands {
     /// How long a node without a majority waits for an outcome, if the commands [outlast an outage](Commands::outlast_outage).
     pub const OUTAGE: std::time::Duration = std::time::Duration::from_secs(30);
 
-    /// Whether a client still waits for the reply to a pop. Call [`Commands::find_pops`] first.
+    /// Whether the request waits for its outcome through an outage, because it may pop data and its client is still connected. Call
+    /// [`Commands::find_pops`] first.
     pub fn outlast_outage(&self) -> bool {
         let is_awaited = self
             .hang_up()
@@ -653,20 +672,21 @@ impl Commands {
         is_awaited && !self.caller.rediscovers && (self.waits || self.pops != Some(false))
     }
 
-    /// Notes once whether one of the writes [may pop](commands::pops). `stored` answers that for a stored script.
+    /// Records whether one of the writes [may pop](engine::pops), unless that is already known. `stored` takes the name of a cached script
+    /// or a function, and returns whether it pops.
     pub fn find_pops(&mut self, stored: impl Fn(&[u8]) -> Option<bool>) {
         if self.pops.is_none() {
             let mut pops = false;
             self.for_each_write(|command, _, args| {
                 pops = pops
                     || command.id == protocol::DECIDE.id
-                    || commands::pops::may_pop(command, args, |name| stored(name) == Some(true));
+                    || engine::pops::may_pop(command, args, |name| stored(name) == Some(true));
             });
             self.pops = Some(pops);
         }
     }
 
-    /// Lets this node's replica answer even as a follower, unless a command writes, blocks or watches.
+    /// Lets this node's replica answer even as a follower, unless a command writes, blocks or is `WATCH`.
     pub fn allow_stale(&mut self) {
         self.stale = !self.has_writes() && !self.waits;
         let it = &mut **self;
@@ -674,17 +694,17 @@ impl Commands {
         while it.stale
             && let Ok((command, _)) = decode(&mut reads, &mut args)
         {
-            it.stale = command.id != commands::transaction::WATCH.id;
+            it.stale = command.id != engine::transaction::WATCH.id;
         }
     }
 
-    /// The sum of [`growth::predict`] over the writes.
+    /// The bytes of data that the writes are expected to add, by [`growth::predict`].
     pub fn growth_bytes(&self, keyspace: &Keyspace) -> usize {
         let mut bytes = 0;
         if self.amplifies {
             self.for_each_write(|command, db, args| {
                 match estimate(keyspace, (command, db, args), growth::predict) {
-                    // It will be refused.
+                    // The command will be refused, so it adds nothing.
                     usize::MAX => {}
                     more => bytes += more,
                 }
@@ -693,7 +713,7 @@ impl Commands {
         bytes
     }
 
-    /// The sum of [`returned::predict`] over the writes.
+    /// The expected memory of the replies to the writes that return strings or pop several elements, by [`returned::predict`].
     #[inline]
     pub fn reply_bytes(&self, keyspace: &Keyspace) -> usize {
         let mut bytes = 0;
@@ -705,12 +725,12 @@ impl Commands {
         bytes
     }
 
-    /// Whether any of them writes.
+    /// Whether any command writes.
     pub fn has_writes(&self) -> bool {
         !self.writes.is_empty()
     }
 
-    /// Their log encoding, if none of them writes.
+    /// The encoded commands, if none of them writes.
     pub fn as_reads(&self) -> Option<&[u8]> {
         (!self.has_writes()).then_some(&self.reads)
     }
@@ -720,17 +740,17 @@ impl Commands {
         self.order.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no commands.
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
 
-    /// The bytes that the commands take up.
+    /// The encoded size of the commands.
     pub fn size_bytes(&self) -> usize {
         self.writes.len() + self.reads.len()
     }
 
-    /// A copy that suffices to compute the replies while the writes are applied from a log entry.
+    /// A copy without the encoded writes. It suffices to compute the replies when the writes are taken from a log entry.
     pub(crate) fn without_writes(&self) -> Commands {
         Commands::of(Fields {
             hang_up: self.hang_up.clone(),
@@ -743,7 +763,8 @@ impl Commands {
         })
     }
 
-    /// A copy that suffices to mark the writes as their client's while they are applied; `None` if it does not want that.
+    /// A copy without any encoded commands. It serves only to mark the notifications of the writes with their client's id, as their entry
+    /// is applied. `None` if `Caller::marks_writes` is unset.
     pub fn only_marks(&self) -> Option<Commands> {
         let marks_writes = Some(self.caller.marks_writes?);
         Some(Commands::of(Fields {
@@ -756,20 +777,20 @@ impl Commands {
         }))
     }
 
-    /// A copy with the same connection.
+    /// A full copy, tied to the same client connection.
     pub fn copy_of_call(&self) -> Commands {
         let mut copy = self.without_writes();
         copy.writes = self.writes.clone();
         copy
     }
 
-    /// How many of them are in the log.
+    /// The number of commands that go into the log.
     pub(crate) fn count_writes(&self) -> u32 {
         let writes = self.order.iter().filter(|access| **access == Access::Write);
         writes.count() as u32
     }
 
-    /// Forgets the commands and keeps their memory, up to a bound.
+    /// Removes all commands, and keeps a bounded amount of their memory for reuse.
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 64 << 10;
         let it = &mut **self;

@@ -1,16 +1,16 @@
-//! The head of a shard's snapshot: which point of the log the state belongs to.
+//! The header of a shard's snapshot, which gives the log position of the state.
 
 use base::field::{Fields, put_value};
 use base::layout;
 use base::layout::{Appended, Last, Layout, Optional, Plain, Record, WithVersion};
-use meta::{ClusterMap, DecodeError, Membership};
+use cluster_map::{ClusterMap, DecodeError, Membership};
 use thiserror::Error;
 
 use crate::message::Offer;
 
-/// What stands before the keyspace's bytes in a snapshot of a shard.
+/// The header that precedes the keyspace's bytes in a snapshot.
 ///
-/// Layout: magic `PSHD`, then a value as [`base::field`] tells, of version 3.0.
+/// Layout: the magic `PSHD`, then a [versioned value](base::field) of version 3.0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotMeta {
     /// The term of the last entry that the snapshot holds.
@@ -19,27 +19,27 @@ pub struct SnapshotMeta {
     pub index: u64,
     /// The replicas as of that entry.
     pub membership: Membership,
-    /// The map as of that entry; in shard 0 alone.
+    /// The cluster map as of that entry. Only shard 0 has one.
     pub map: Option<ClusterMap>,
-    /// Up to that entry. Formats 1 and 2 ignore them.
-    pub term_starts: meta::TermStarts,
+    /// The first index of each term, up to that entry. Formats 1 and 2 ignore this field.
+    pub term_starts: cluster_map::TermStarts,
 }
 
 layout!(SnapshotMeta { term, index, membership: Record<Last<WithVersion>>, map: Record<Optional<Last<WithVersion>>>, term_starts: Appended });
 
-/// The head of a snapshot cannot be read.
+/// Why a snapshot header could not be decoded.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum SnapshotMetaError {
     /// The bytes end too early.
     #[error("truncated snapshot header")]
     Truncated,
-    /// The bytes are something else.
+    /// The bytes do not begin with the magic of a snapshot.
     #[error("not a shard snapshot")]
     BadMagic,
-    /// A part of it cannot be, or another Piccolo wrote it.
+    /// A field is invalid, or the header has an unsupported version.
     #[error("cannot read the snapshot header: {0}")]
     Unreadable(DecodeError),
-    /// It tells of more bytes than any head has.
+    /// The length field exceeds the size of any valid header.
     #[error("the snapshot header is damaged: invalid length of {0} bytes")]
     TooLong(usize),
 }
@@ -47,30 +47,30 @@ pub enum SnapshotMetaError {
 const MAGIC: [u8; 4] = *b"PSHD";
 const VERSION: (u16, u16) = (3, 0);
 const WHAT: &str = "snapshot header";
-/// Where the length of the value stands, and how many bytes precede its fields.
+/// The offset of the length field. `FIXED_BYTES` is the offset of the first field after it.
 const LENGTH_AT: usize = 8;
 const FIXED_BYTES: usize = 12;
-/// More than members and map of any cluster take; bounds what a damaged length can ask for.
+/// An upper bound on the size of any header. It limits the allocation that a damaged length can cause.
 const MAX_BYTES: usize = 128 << 20;
 
 impl SnapshotMeta {
-    /// The state of a shard at its founding: nothing stored, these members, log index 1 in term 1.
+    /// The header of a newly bootstrapped, empty shard with these members, at log index 1 in term 1.
     ///
-    /// The index is not 0, so that a replica that has nothing differs from one that was founded.
+    /// The index is not 0, so that a bootstrapped replica differs from one that still waits for its first snapshot.
     pub fn founding(membership: Membership, map: Option<ClusterMap>) -> SnapshotMeta {
         SnapshotMeta {
             term: 1,
             index: 1,
             membership,
             map,
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
         }
     }
 
     /// Appends the encoded form.
     ///
     /// # Panics
-    /// If it takes more than 128 MiB.
+    /// If the header exceeds 128 MiB.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&MAGIC);
         let start = out.len();
@@ -79,10 +79,10 @@ impl SnapshotMeta {
         assert!(length <= MAX_BYTES, "a head of {length} bytes");
     }
 
-    /// Reads it from the start of `bytes`; gives the number of bytes as well.
+    /// Decodes the header at the start of `bytes`, and returns it with its encoded size.
     ///
     /// # Errors
-    /// [`SnapshotMetaError::Truncated`] also when more bytes would make it whole.
+    /// [`SnapshotMetaError::Truncated`] if more bytes are needed. The other variants mean that the header is invalid.
     pub fn decode(bytes: &[u8]) -> Result<(SnapshotMeta, usize), SnapshotMetaError> {
         let (magic, value) = bytes
             .split_at_checked(MAGIC.len())
@@ -105,7 +105,7 @@ impl SnapshotMeta {
         Ok((meta, MAGIC.len() + length))
     }
 
-    /// What raft is told of it; `bytes` is the size of the snapshot.
+    /// The offer of this snapshot, whose file has a size of `bytes`.
     pub(crate) fn offer(&self, bytes: u64) -> Offer {
         Offer {
             term: self.term,
@@ -120,7 +120,7 @@ impl SnapshotMeta {
 #[cfg(test)]
 mod tests {
     use base::{NodeId, ReplicaId};
-    use meta::{Member, Role};
+    use cluster_map::{Member, Role};
 
     use super::*;
 
@@ -136,7 +136,7 @@ mod tests {
             index: 9,
             membership: Membership::new([member(1, Role::Voter), member(5, Role::Learner)]),
             map: None,
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
         };
         let mut bytes = Vec::new();
         meta.encode(&mut bytes);

@@ -1,13 +1,14 @@
-//! A long script runs on the leader before it enters the log, so that it can be killed. See ADR 38.
+//! A *trial* runs a long script on the leader before it enters the log, so that the script can be killed. See ADR 38.
 //!
-//! The trial applies the entry that would hold the script, with an undo log around all of it. If the script ends by itself, that entry
-//! is proposed, and the leader keeps the trial's changes once it is committed. In any other case it takes them back.
+//! The trial applies the entry that would hold the script, under an undo log. If the script ends by itself, that entry is proposed, and
+//! the leader keeps the trial's changes once the entry is committed. In any other case the leader undoes them.
 //!
-//! A sole voter that knows of a damaged value tries other requests too, and refuses those that need it (ADR 61).
+//! A sole voter that knows of a damaged value (one that cannot be read from the disk) runs other requests as trials too, and refuses those
+//! that need the value (ADR 61).
 //!
-//! Invariant: a trial that is kept leaves the state that applying its entry would leave, and any other leaves no trace.
+//! Invariant: a kept trial leaves the same state as applying its entry would, and an undone trial leaves no trace.
 
-use commands::watch::Watch;
+use engine::watch::Watch;
 use keyspace::tier::Damage;
 use keyspace::{Checkpoint, ShardState};
 
@@ -16,28 +17,30 @@ use crate::effects::Effects;
 use crate::job::{Done, JobDone};
 use crate::request::Request;
 
-/// The job that runs a trial, and then the one that takes it back.
+/// The job that runs a trial. If it is run a second time, it undoes the trial.
 pub struct Trial {
-    /// The entry, with the index and the term that it is to get.
+    /// The payload of the entry, which is expected to get `index` and `term`.
     pub(crate) payload: Vec<u8>,
     pub(crate) index: u64,
     pub(crate) term: u64,
     /// A copy of the request, until it has run.
     pub(crate) request: Option<Request>,
-    /// The only write of the request is a script.
+    /// Whether the only write of the request is a script.
     pub(crate) is_script: bool,
-    /// Damage refuses the request. Otherwise it quarantines the replica, and another one gets the request.
+    /// Whether a damaged value causes the request to be refused. Otherwise it quarantines the replica, which then serves no requests, and
+    /// the request goes to the next leader.
     pub(crate) refuses_damage: bool,
     pub(crate) damage: Option<Damage>,
     pub(crate) watch: Watch,
     /// Present while the keyspace holds the trial's changes.
     pub(crate) open: Option<Open>,
-    /// The script was rolled back by a halt or a budget, so its reply stands without an entry.
+    /// Whether the script was rolled back, because it must be sent again or has exceeded a limit. Its reply is then valid without a log
+    /// entry.
     pub(crate) had_no_effect: bool,
     pub(crate) effects: Effects,
 }
 
-/// What it takes to keep a trial, or to take it back.
+/// The state that is needed to keep or undo a trial.
 pub(crate) struct Open {
     pub(crate) batch: Batch,
     checkpoint: Checkpoint,
@@ -63,7 +66,9 @@ impl Trial {
             keyspace.tier.note_damage();
             self.damage = keyspace.tier.damage.take();
         }
-        // Before format 5, the scripts of a transaction roll back one by one when its entry is applied, which one undo log cannot do.
+        // The trial's changes can be kept only if applying the entry would give the same state. That excludes a transaction: before format
+        // 5, its scripts roll back one by one, which a single undo log cannot do. It also excludes a run that has skipped an eviction which
+        // its memory budget required, because evictions cannot be undone.
         let is_faithful = self.is_script && !keyspace.has_skipped_eviction();
         self.had_no_effect = is_faithful && keyspace.wants_rollback();
         self.open = Some(Open {

@@ -1,4 +1,4 @@
-//! A shard and a disk that remembers what it was given, driven without threads or files.
+//! One replica with an in-memory disk, driven without threads or files.
 
 mod crashes;
 mod driver;

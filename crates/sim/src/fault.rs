@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use commands::Command;
+use engine::Command;
 use serde::{Deserialize, Serialize};
 
 use crate::network::Machine;
@@ -57,7 +57,7 @@ pub enum Effect {
     Compacted,
 }
 
-/// A request of the protocol for transactions across shards: see [`commands::cross`].
+/// A request of the protocol for transactions across shards: see [`engine::cross`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is the command of that name")]
 pub enum ProtocolStep {
@@ -432,7 +432,7 @@ impl Fault {
     }
 }
 
-/// See [`meta::RuleChange`].
+/// See [`cluster_map::RuleChange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum RuleKind {
     /// The prefixes form a group.

@@ -289,6 +289,11 @@ impl Witness {
         self.timeline = Some(timeline::Timeline::default());
     }
 
+    /// A hash of every state that a replica has reached, in order.
+    pub(crate) fn states_digest(&self) -> u64 {
+        self.machine.states
+    }
+
     /// The digest of the state after that entry, if a replica has had it since the last such loss.
     pub(crate) fn digest_in_timeline(
         &self,

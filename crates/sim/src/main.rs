@@ -23,7 +23,7 @@ use sim::run::shrink::shrink;
 use sim::world::scale::{self, ScaleReport};
 
 const USAGE: &str = "\
-sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--outages] [--slow] [--memory] [--disasters] [--search] [--tiering] [--scarce] [--planted BUG] [--trace] [--keep-going] [--save FILE]
+sim [--seeds N] [--seed S] [--minutes M] [--threads T] [--transactions] [--resizes] [--table] [--calls] [--archive] [--pubsub] [--failovers] [--outages] [--slow] [--memory] [--disasters] [--search] [--tiering] [--scarce] [--planted BUG] [--trace] [--digests] [--keep-going] [--save FILE]
 sim --plan FILE [--planted BUG]
 sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
 
@@ -47,6 +47,7 @@ sim --scale NODES:SHARDS[,NODES:SHARDS...] [--seed S]
   --tiering     also keeps values on disk, with cold, hot and random replicas
   --planted B   injects bug B; a failure is expected
   --trace       prints the trace of the first seed
+  --digests     prints a hash of each seed's replies and states, to compare two builds
   --save FILE   writes the shortest failing plan to FILE
   --plan FILE   runs a stored plan and prints its trace
   --scale SIZES forms and rebalances a cluster of each size without faults, and prints its traffic;
@@ -77,6 +78,7 @@ struct Options {
     scarce: bool,
     planted: Option<Planted>,
     trace: bool,
+    digests: bool,
     keep_going: bool,
     plan: Option<PathBuf>,
     save: Option<PathBuf>,
@@ -134,6 +136,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
         scarce: false,
         planted: None,
         trace: false,
+        digests: false,
         keep_going: false,
         plan: None,
         save: None,
@@ -176,6 +179,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
             "--pubsub" => options.pubsub = true,
             "--archive" => options.archive = true,
             "--trace" => options.trace = true,
+            "--digests" => options.digests = true,
             "--keep-going" => options.keep_going = true,
             _ => return None,
         }
@@ -191,7 +195,7 @@ fn parse(arguments: &[String]) -> Option<Options> {
 fn parse_size(text: &str) -> Option<(u8, u32)> {
     let (nodes, shards) = text.split_once(':')?;
     let (nodes, shards) = (nodes.parse().ok()?, shards.parse().ok()?);
-    (nodes >= 3 && (1..=meta::SHARDS_MAX).contains(&shards)).then_some((nodes, shards))
+    (nodes >= 3 && (1..=cluster_map::SHARDS_MAX).contains(&shards)).then_some((nodes, shards))
 }
 
 fn run_scale(options: &Options) -> ExitCode {
@@ -344,6 +348,9 @@ fn search(options: &Options, began: Instant) -> Found {
                     found.runs += 1;
                     match result {
                         Ok(report) => {
+                            if options.digests {
+                                println!("digest {seed} {:016x}", report.digest);
+                            }
                             found.simulated += report.simulated;
                             found.exports += report.finished.node_calls.exports;
                             found.answered += report.calls.answered;

@@ -89,7 +89,7 @@ impl Traffic {
     }
 
     /// Counts a message that a node hands to its connections.
-    pub(crate) fn count(&mut self, message: &node::wire::Parcel) {
+    pub(crate) fn count(&mut self, message: &node::wire::Envelope) {
         // The kind of the first item follows the version.
         let is_control = message.payload.get(1) == Some(&(node::wire::Kind::Control as u8));
         if is_control {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use serde::{Deserialize, Serialize};
 
 /// A command with its arguments.
@@ -25,7 +25,7 @@ impl Failure {
         };
         match text.split(' ').next()? {
             "CLUSTERDOWN" | "TRYAGAIN" | "MISCONF" | "EXECABORT" | "BUSY" => Some(Failure::Refused),
-            _ if *reply == commands::watch::KILLED => Some(Failure::Refused),
+            _ if *reply == engine::watch::KILLED => Some(Failure::Refused),
             "UNCERTAIN" => Some(Failure::Uncertain),
             _ => None,
         }

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use base::{Format, Rng, ShardId, Slot};
-use commands::Reply;
+use base::{Rng, ShardId, Slot};
+use engine::Reply;
 use serde::{Deserialize, Serialize};
 
 use crate::network::Machine;
@@ -143,14 +143,12 @@ pub fn generate(plan: &Plan) -> Vec<Pipeline> {
     }
     // A later load would hide that an earlier one went wrong.
     let loads_until = rng.between(Duration::ZERO, plan.turmoil.1);
-    // Format 1 cannot order libraries across shards.
-    let loads = plan.shards == 1 || plan.oldest_format() >= Format::V2;
     let mut at = Duration::from_secs(1);
     while at < plan.quiet_end() {
         let all = [
             Set, Set, Script, Multi, Watch, Watch, ReadAll, ReadAll, DeleteAll, Call, Load,
         ];
-        let kinds = &all[..all.len() - usize::from(!loads || at > loads_until)];
+        let kinds = &all[..all.len() - usize::from(at > loads_until)];
         let steps: Vec<_> = (0..=rng.below(6))
             .map(|_| (*rng.pick(kinds), rng.index(PAIRS.len())))
             .collect();

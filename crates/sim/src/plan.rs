@@ -101,7 +101,7 @@ pub struct Plan {
     /// Where nodes run the [next version](crate::newer).
     pub newer: Machines,
     /// If there are any, the newest format that the other nodes support.
-    #[serde(default = "versions::first_format")]
+    #[serde(default = "versions::previous_format")]
     pub older_format: u32,
     /// Whose election timeout is twice that of the others, as while a setting is being changed.
     pub patient: Machines,
@@ -264,7 +264,7 @@ impl Plan {
         let lasts = chance.millis(5_000, 25_000);
         let (apart, begins) = founding(seed);
         let long_reads = Rng::of(seed, 5).per_mille(150);
-        let (newer, older_format) = versions::of(seed, has_transactions);
+        let (newer, older_format) = (versions::newer(seed), versions::previous_format());
         let mut plan = Plan {
             seed,
             founders,

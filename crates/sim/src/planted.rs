@@ -5,8 +5,6 @@
 //! does not wait for it; a network that delivers forwarded commands twice for a node that retries
 //! them.
 
-use base::Format;
-
 use crate::fault::{Death, Fault, ProtocolStep};
 use crate::plan::{Disaster, Plan, SyncMode};
 
@@ -67,8 +65,6 @@ pub enum Planted {
     HangUpUnnoticed,
     /// A node without a replica never learns the outcome of a write whose leader has died.
     LostInquiries,
-    /// Nor does any node that of a write whose arbiter has died.
-    NoReceipts,
     /// A leader stamps entries with a clock that the other nodes contradict.
     OwnClockTrusted,
     /// Nodes do not know the memory limit of their processes.
@@ -77,8 +73,6 @@ pub enum Planted {
     PipelineHole,
     /// A write waits on for a leader after its client has hung up.
     GhostWrite,
-    /// FUNCTION goes to all shards at once, as in format 1.
-    UnorderedLibraries,
     /// A slow command is applied on the thread that sends the heartbeats.
     ApplyBlocksConsensus,
     /// A coordinator decides without waiting for the votes of the participants.
@@ -89,8 +83,6 @@ pub enum Planted {
     LocksLostByNewLeader,
     /// A single read at the leader ignores the lock of a prepared write.
     ReadPastLock,
-    /// A decision is forgotten although a participant has not committed yet.
-    DecisionDroppedEarly,
     /// The source of a move drops its slots although the target has not accepted them.
     DroppedBeforeAccepted,
     /// A move is aborted at its source although the target has accepted the slots.
@@ -103,10 +95,6 @@ pub enum Planted {
     FollowerReadsOutOfOrder,
     /// An MGET of several shards runs on followers although one of its keys has changed.
     FollowerReadsTorn,
-    /// Validation does not see changes of consumer groups, as in format 2.
-    GroupChangesUnseen,
-    /// A shard does not take over the time of a transaction, as in format 2.
-    TimeNotTakenOver,
     /// A transaction reads a key that has changed after its time.
     ReadAfterOwnTime,
     /// SCAN and DBSIZE do not wait for prepared transactions.
@@ -139,8 +127,6 @@ pub enum Planted {
     NewerLibrariesOverwritten,
     /// A quarantined replica refuses its vote to shorter logs, and does not pass on its entries.
     QuarantineBlocksElections,
-    /// The archive identifies entries by term and index only, and ignores the history hash.
-    ArchiveIgnoresHistory,
     /// A shard confirms the result of a search without looking for changes.
     SkippedSearchValidation,
     /// A search does not wait for prepared transactions.
@@ -149,7 +135,7 @@ pub enum Planted {
 
 impl Planted {
     /// All of them.
-    pub const ALL: [Planted; 65] = [
+    pub const ALL: [Planted; 59] = [
         Planted::DurableTooSoon,
         Planted::LostVotes,
         Planted::VotesAtOnce,
@@ -174,21 +160,17 @@ impl Planted {
         Planted::HangUpUnnoticed,
         Planted::PipelineHole,
         Planted::GhostWrite,
-        Planted::UnorderedLibraries,
         Planted::ApplyBlocksConsensus,
         Planted::CommitBeforePrepared,
         Planted::LocksNotInSnapshot,
         Planted::LocksLostByNewLeader,
         Planted::ReadPastLock,
-        Planted::DecisionDroppedEarly,
         Planted::DroppedBeforeAccepted,
         Planted::AbortedAfterAccepted,
         Planted::ReadAtFormerOwner,
         Planted::FollowerReadsTooEarly,
         Planted::FollowerReadsOutOfOrder,
         Planted::FollowerReadsTorn,
-        Planted::GroupChangesUnseen,
-        Planted::TimeNotTakenOver,
         Planted::ReadAfterOwnTime,
         Planted::ScanPastPrepared,
         Planted::SkippedCutValidation,
@@ -202,33 +184,18 @@ impl Planted {
         Planted::SubscribedWhileBehind,
         Planted::ArchiverHangs,
         Planted::LostInquiries,
-        Planted::NoReceipts,
         Planted::OwnClockTrusted,
         Planted::NoMemoryGuard,
         Planted::HungDiskUnnoticed,
         Planted::NoElectionBackoff,
         Planted::NewerLibrariesOverwritten,
         Planted::QuarantineBlocksElections,
-        Planted::ArchiveIgnoresHistory,
         Planted::SkippedSearchValidation,
         Planted::SearchPastPrepared,
         Planted::LeaseOnStoppedClock,
         Planted::OwnTermSuffices,
         Planted::LateReplies,
     ];
-
-    /// The format that has this bug, if it is one of a release or of its protocol.
-    pub fn format(self) -> Option<Format> {
-        matches!(
-            self,
-            Planted::GroupChangesUnseen | Planted::TimeNotTakenOver | Planted::DecisionDroppedEarly
-        )
-        .then_some(Format::V2)
-        .or(
-            matches!(self, Planted::NoReceipts | Planted::ArchiveIgnoresHistory)
-                .then_some(Format::V3),
-        )
-    }
 
     /// Whether a run of that plan could show the bug at all; others need not be tried.
     pub fn may_show(self, plan: &Plan) -> bool {
@@ -300,13 +267,6 @@ impl Planted {
             Planted::SkippedCutValidation => plan.has_calls(),
             Planted::SkippedSearchValidation | Planted::SearchPastPrepared => plan.has_search(),
             Planted::ArchiverHangs => plan.archive,
-            // The elections of several voters skip terms after a start.
-            Planted::ArchiveIgnoresHistory => {
-                matches!(
-                    plan.disaster,
-                    Some(Disaster::RevertedDisks | Disaster::OriginalsReturn)
-                ) && (!several || plan.replicas == 1)
-            }
             Planted::NewerLibrariesOverwritten => {
                 plan.shards > 1 && plan.disaster == Some(Disaster::LostMajority)
             }
@@ -324,10 +284,6 @@ impl Planted {
                 has(|it| matches!(it, Fault::SlowStep(slow) if slow.is_answer_lost))
             }
             Planted::LostInquiries => plan.spares_majority && plan.machines > 3 && !has(is_cut),
-            // With a replica of each shard on each node and no other fault, only the arbiter can lose an outcome in format 3.
-            Planted::NoReceipts => {
-                plan.spares_majority && plan.machines == 3 && plan.shards > 1 && !has(is_cut)
-            }
             Planted::OwnClockTrusted => plan.spares_majority,
             Planted::NoMemoryGuard => plan.memory.as_ref().is_some_and(|it| it.policy.is_none()),
             Planted::HungDiskUnnoticed => has(|it| matches!(it, Fault::HungDisk { .. })),
@@ -335,19 +291,14 @@ impl Planted {
             Planted::FoundsAlone => plan.founders > 1,
             Planted::LostCall | Planted::RetriedTake => several && plan.has_queues(),
             Planted::PipelineHole | Planted::GhostWrite => several && !plan.pipelines.is_empty(),
-            Planted::UnorderedLibraries => plan.shards > 1 && !plan.pipelines.is_empty(),
             Planted::HangUpUnnoticed => plan.has_queues(),
-            Planted::GroupChangesUnseen
-            | Planted::TimeNotTakenOver
-            | Planted::ReadAfterOwnTime
-            | Planted::ScanPastPrepared => plan.has_table(),
+            Planted::ReadAfterOwnTime | Planted::ScanPastPrepared => plan.has_table(),
             Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => plan.resizes(),
             Planted::ReadAtFormerOwner => several && plan.resizes(),
             Planted::CommitBeforePrepared
             | Planted::LocksNotInSnapshot
             | Planted::LocksLostByNewLeader
-            | Planted::ReadPastLock
-            | Planted::DecisionDroppedEarly => several && plan.shards > 1 && !plan.work.is_empty(),
+            | Planted::ReadPastLock => several && plan.shards > 1 && !plan.work.is_empty(),
         }
     }
 }

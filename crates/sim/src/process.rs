@@ -5,6 +5,7 @@ mod archive;
 mod calls;
 mod connection;
 mod driver;
+mod environment;
 mod fetches;
 mod follower_reads;
 mod host;
@@ -15,7 +16,6 @@ mod memory;
 mod node_host;
 mod operator;
 mod orders;
-mod outside;
 pub mod peers;
 mod pubsub;
 mod reads;
@@ -167,6 +167,7 @@ pub struct Process {
     /// The hash seed and the memory accounting of its shards, once they have started.
     started: Option<(u64, Arc<node::NodeMemory>)>,
     resize: resize::ResizeDriver,
+    job_gate: node::JobGate,
     control_inputs: VecDeque<ControlInput>,
     clock_limits: node::ClockLimits,
     /// The number of the hub's last change that control was told of.
@@ -276,7 +277,7 @@ impl Process {
     }
 
     /// The map as this node knows it.
-    pub fn map(&self) -> Option<&meta::ClusterMap> {
+    pub fn map(&self) -> Option<&cluster_map::ClusterMap> {
         self.supervisor.control().map()
     }
 
@@ -285,10 +286,10 @@ impl Process {
         self.log.as_ref().is_some_and(|log| log.is_full())
     }
 
-    /// See [`node::NodeLog::has_room`].
+    /// See [`node::NodeLog::has_space`].
     pub fn log_has_room(&self, bytes: usize, priority: shard::Priority) -> bool {
         let log = self.log.as_ref();
-        log.is_none_or(|log| log.has_room(bytes, priority))
+        log.is_none_or(|log| log.has_space(bytes, priority))
     }
 
     /// The slot map by which this node routes.
@@ -413,6 +414,7 @@ impl Process {
     pub fn stop(&mut self, clock: &MachineClock, scene: &mut Scene) {
         let now = clock.monotonic(scene.now());
         self.stopping = Some(now);
+        self.front.port.queues.borrow_mut().is_stopping = true;
         for host in self.shards.values_mut() {
             host.inputs.orders.push(Order::HandOver);
         }
@@ -485,7 +487,7 @@ impl Process {
         node::TurnConfig {
             shard,
             node: self.identity().node,
-            patience: self.settings.patience,
+            request_timeout: self.settings.patience,
             short_read_bytes: self.settings.short_read_bytes,
             apply_allowance: self.settings.apply_allowance,
             slice_steps: self.settings.slice_steps,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, Rng, ShardId};
-use commands::Reply;
+use engine::Reply;
 
 use crate::fault::{Death, Effect, Machines, ProtocolStep, SlowStep, StepCrash, Victim};
 use crate::history::Outcome;

@@ -9,7 +9,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use serde::{Deserialize, Serialize};
 
 pub use self::generate::generate;
@@ -119,7 +119,7 @@ impl Request {
     /// Whether one of its commands goes through the log.
     pub fn is_write(&self) -> bool {
         let is_write = |words: &Words| {
-            commands::by_name(&words[0]).is_some_and(|command| command.handler.is_write())
+            engine::by_name(&words[0]).is_some_and(|command| command.handler.is_write())
         };
         self.commands().iter().any(is_write)
     }

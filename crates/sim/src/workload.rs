@@ -10,7 +10,7 @@ pub mod search;
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use serde::{Deserialize, Serialize};
 
 pub use self::generate::generate;

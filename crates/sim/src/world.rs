@@ -38,7 +38,7 @@ use crate::plan::{Disaster, Plan};
 use crate::planted::Planted;
 use crate::process::log::new_disk;
 use crate::process::peers::address;
-use crate::process::{Former, Process, Settings, TieringCounts};
+use crate::process::{Caller, Former, Process, Settings, TieringCounts};
 use crate::scene::queue::EventQueue;
 use crate::scene::{Event, NoiseLevel, Scene};
 
@@ -83,6 +83,13 @@ struct Site {
 }
 
 impl Site {
+    /// Closes a client's connection to the process, if one runs here.
+    fn hang_up(&mut self, caller: Caller, now: Duration) {
+        if let Some(process) = &mut self.process {
+            process.front.hang_up(caller, self.clock.monotonic(now));
+        }
+    }
+
     /// Whether a node runs here, or is to.
     fn is_wanted(&self) -> bool {
         !self.is_gone && (self.process.is_some() || self.is_to_start)
@@ -146,8 +153,8 @@ pub struct Report {
     pub lost_writes: bool,
     /// The disaster that ended it. The other fields describe the time before.
     pub disaster: Option<Disaster>,
-    /// A number that two equal runs share.
-    pub fingerprint: u64,
+    /// A hash of the number of events, the clients' replies with their times, and the replicas' states. A refactoring keeps it.
+    pub digest: u64,
 }
 
 /// How operations of clients ended.
@@ -211,10 +218,10 @@ impl World {
             lone_follower_reads: plan.lone_follower_reads,
             short_read_bytes: match plan.long_reads {
                 true => 0,
-                false => commands::SHORT_BYTES,
+                false => engine::SHORT_BYTES,
             },
-            apply_allowance: plan.apply_allowance.unwrap_or(commands::SHORT_BYTES),
-            slice_steps: plan.slice_steps.unwrap_or(commands::watch::SLICE_STEPS),
+            apply_allowance: plan.apply_allowance.unwrap_or(engine::SHORT_BYTES),
+            slice_steps: plan.slice_steps.unwrap_or(engine::watch::SLICE_STEPS),
             apply_stall: health::apply_stall(&plan),
             has_transactions: !plan.work.is_empty(),
             has_calls: plan.has_calls() || plan.archive,
@@ -228,7 +235,7 @@ impl World {
                 .filter(|_| planted != Some(Planted::NoMemoryGuard)),
             has_pubsub: plan.pubsub,
             has_events: plan.events,
-            oldest_format: (planted.and_then(Planted::format)).unwrap_or(plan.oldest_format()),
+            oldest_format: plan.oldest_format(),
             shards: plan.shards,
             replicas: plan.replicas,
             zones: plan.zones,
@@ -361,7 +368,7 @@ impl World {
             events: self.events,
             committed: self.scene.witness.committed(),
             handovers: self.scene.witness.handovers(),
-            format: self.newest_map().map(meta::ClusterMap::format),
+            format: self.newest_map().map(cluster_map::ClusterMap::format),
             calls,
             transactions,
             crashed_at: self.scene.crashed_at.clone(),
@@ -371,12 +378,24 @@ impl World {
             tiering: self.scene.tiering,
             restored: self.scene.store.checked,
             lost_writes: self.scene.witness.may_have_lost_writes(),
-            fingerprint: self.scene.chance.draw() ^ self.events,
+            digest: self.digest(),
             disaster: match self.plan.disaster {
                 Some(disaster) => self.run_disaster(disaster)?,
                 None => None,
             },
         })
+    }
+
+    fn digest(&mut self) -> u64 {
+        let replies = (
+            &self.history,
+            &self.scene.pipelines,
+            self.transactions.history(),
+            self.sessions.ended(),
+        );
+        let run = (self.events, self.scene.chance.draw());
+        let states = self.scene.witness.states_digest();
+        base::fnv1a(format!("{replies:?} {run:?} {states}").bytes())
     }
 
     /// What happened, if the run was traced.
@@ -467,7 +486,7 @@ impl World {
                 process: number,
                 shard,
                 ..
-            } if is_this(number) => process.end_job(shard, clock, scene),
+            } if is_this(number) => process.advance_job(shard, clock, scene),
             Event::Fetched {
                 process: number,
                 shard,

@@ -37,3 +37,18 @@ fn replicas_agree_and_restart_whatever_memory_their_nodes_have_to_spare() {
         }
     }
 }
+
+#[test]
+fn jobs_wait_for_scarce_memory_and_then_run() {
+    let has_waited = |seed| {
+        let plan = Plan {
+            scarce_memory: true,
+            long_reads: true,
+            ..Plan::of(seed)
+        };
+        let outcome = run(&plan, None, true);
+        assert!(outcome.result.is_ok(), "seed {seed}: {:?}", outcome.result);
+        (outcome.trace.iter()).any(|line| line.contains("waits for memory"))
+    };
+    assert!((1..=20).any(has_waited));
+}

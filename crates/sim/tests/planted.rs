@@ -47,17 +47,13 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::RetriedTake => &[1, 2, 4],
         Planted::PipelineHole => &[5],
         Planted::GhostWrite => &[11, 79],
-        Planted::UnorderedLibraries => &[3, 68],
         Planted::HangUpUnnoticed => &[2, 16, 33],
         Planted::CommitBeforePrepared => &[4, 43],
         Planted::LocksNotInSnapshot => &[66],
         Planted::LocksLostByNewLeader => &[4, 43],
         Planted::ReadPastLock => &[13],
-        Planted::DecisionDroppedEarly => &[35],
         Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => &[13, 23],
         Planted::ReadAtFormerOwner => &[13],
-        Planted::GroupChangesUnseen => &[567],
-        Planted::TimeNotTakenOver => &[7, 17, 27],
         Planted::ReadAfterOwnTime => &[87],
         Planted::ScanPastPrepared => &[117],
         Planted::FollowerReadsTooEarly => &[1],
@@ -78,8 +74,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ArchiverHangs => &[19, 39],
         Planted::NewerLibrariesOverwritten => &[2, 5],
         Planted::QuarantineBlocksElections => &[1, 7],
-        Planted::ArchiveIgnoresHistory => &[3, 6],
-        Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => &[2, 4, 5],
+        Planted::LostInquiries | Planted::OwnClockTrusted => &[2, 4, 5],
     }
 }
 
@@ -92,21 +87,21 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
         Planted::SearchPastPrepared => (ProtocolStep::Run, Some(1), 200),
         Planted::RetriedAfterForgotten => (ProtocolStep::Run, None, 100),
         Planted::GapIgnored | Planted::SubscribedWhileBehind => return Plan::with_pubsub(seed),
-        Planted::LostInquiries | Planted::NoReceipts | Planted::OwnClockTrusted => {
+        Planted::LostInquiries | Planted::OwnClockTrusted => {
             return Plan::with_failovers(seed);
         }
         Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => {
             return Plan::with_slow_machines(seed);
         }
-        Planted::NewerLibrariesOverwritten
-        | Planted::QuarantineBlocksElections
-        | Planted::ArchiveIgnoresHistory => return Plan::with_disaster(seed),
+        Planted::NewerLibrariesOverwritten | Planted::QuarantineBlocksElections => {
+            return Plan::with_disaster(seed);
+        }
         Planted::SkippedSearchValidation => return Plan::with_search(seed),
         Planted::NoMemoryGuard => return Plan::with_memory_limit(seed),
         _ => {
             let mut plan = Plan::of(seed);
             if plan.has_table() {
-                // Some of the bugs need format 2, where a later type would fail the oracle by itself.
+                // The known seeds were found with the commands of format 2.
                 plan.work = sim::table::generate(&plan, base::Format::V2);
             }
             let needs_lease = matches!(
@@ -171,26 +166,20 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
                 | Planted::DoneBeforeAllRan
                 | Planted::RetriedAfterForgotten
                 | Planted::SkippedSearchValidation
-                | Planted::SearchPastPrepared
-                | Planted::DecisionDroppedEarly => Invariant::Serializability,
+                | Planted::SearchPastPrepared => Invariant::Serializability,
                 Planted::DroppedBeforeAccepted | Planted::AbortedAfterAccepted => {
                     Invariant::Ownership
                 }
-                Planted::GroupChangesUnseen => violation
-                    .text
-                    .contains("xreadgroup")
-                    .then_some(Invariant::Oracle)?,
                 Planted::ArchiverHangs => violation
                     .text
                     .contains("no point")
                     .then_some(Invariant::Liveness)?,
-                Planted::TimeNotTakenOver | Planted::ReadAfterOwnTime => Invariant::Time,
-                Planted::LostInquiries | Planted::NoReceipts => Invariant::Delivery,
+                Planted::ReadAfterOwnTime => Invariant::Time,
+                Planted::LostInquiries => Invariant::Delivery,
                 Planted::OwnClockTrusted => Invariant::Expiry,
                 Planted::HungDiskUnnoticed | Planted::NoElectionBackoff => Invariant::Progress,
                 Planted::NewerLibrariesOverwritten => Invariant::Survival,
                 Planted::QuarantineBlocksElections => Invariant::Liveness,
-                Planted::ArchiveIgnoresHistory => Invariant::Archive,
                 Planted::NoMemoryGuard => Invariant::Memory,
                 Planted::ScanPastPrepared => Invariant::Scan,
                 Planted::SkippedCutValidation => Invariant::Cut,

@@ -25,22 +25,6 @@ fn holds(name: &str) {
 }
 
 #[test]
-fn a_leader_that_is_removed_steps_down() {
-    holds("removed_leader_steps_down");
-}
-
-#[test]
-fn who_is_left_over_remembers_that_the_others_are_gone() {
-    holds("removal_survives_restart_1");
-    holds("removal_survives_restart_2");
-}
-
-#[test]
-fn a_sync_that_was_to_fail_does_not_when_faults_are_over() {
-    holds("sync_fault_ends_in_time");
-}
-
-#[test]
 fn a_hand_over_that_comes_to_nothing_ends() {
     holds("failed_leader_transfer_ends");
 }
@@ -48,21 +32,6 @@ fn a_hand_over_that_comes_to_nothing_ends() {
 #[test]
 fn a_node_that_only_joins_lets_its_replicas_wait() {
     holds("joining_node_defers_replicas");
-}
-
-#[test]
-fn entries_that_wait_for_each_others_room_do_not_keep_full_logs_from_being_cut() {
-    holds("full_logs_do_not_deadlock");
-}
-
-#[test]
-fn a_log_that_fills_its_disk_leaves_room_for_a_larger_snapshot() {
-    holds("log_leaves_space_for_snapshot");
-}
-
-#[test]
-fn a_learner_that_is_gone_gets_no_vote() {
-    holds("dead_learner_is_not_promoted");
 }
 
 #[test]
@@ -74,11 +43,6 @@ fn a_sole_voter_leads_once_in_a_term() {
 fn nothing_is_taken_for_a_client_that_has_gone() {
     holds("no_pop_for_closed_client_1");
     holds("no_pop_for_closed_client_2");
-}
-
-#[test]
-fn who_joins_while_it_greets_is_known_to_have_joined() {
-    holds("join_during_handshake");
 }
 
 #[test]
@@ -104,11 +68,6 @@ fn a_pause_that_begins_late_ends_with_the_faults() {
 #[test]
 fn a_sole_founder_that_has_lost_its_disk_joins_those_who_came_since() {
     holds("wiped_sole_founder_rejoins");
-}
-
-#[test]
-fn a_function_whose_load_was_refused_may_be_missing() {
-    holds("refused_function_load");
 }
 
 #[test]

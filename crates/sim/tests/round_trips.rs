@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{ShardId, SlotMap};
-use commands::cross::runs_script;
-use commands::{Flags, Reply};
+use engine::cross::runs_script;
+use engine::{Flags, Reply};
 use sim::network::Machine;
 use sim::op::Words;
 use sim::plan::Plan;
@@ -198,7 +198,7 @@ fn calls() -> BTreeMap<&'static str, Words> {
     let named = requests
         .flat_map(|it| Request::commands(&it))
         .filter_map(|words| {
-            let spec = &commands::by_name(&words[0])?.spec;
+            let spec = &engine::by_name(&words[0])?.spec;
             let is_listed = spec.flags.contains(Flags::BLOCKING) || runs_script(spec);
             (!is_listed).then_some((spec.name, words))
         });
@@ -299,4 +299,21 @@ fn workers_that_pop_from_several_shards_let_pushes_through() {
         let pops = workers.concat().len() - workers.len();
         assert!(mean <= 20 && 2 * pops > pushes.len(), "{mean}, {pops}");
     }
+}
+
+/// The longer pipeline takes several batches, and each of them wakes workers whose pops then lock the queues.
+#[test]
+fn ten_times_the_jobs_take_about_ten_times_the_log_entries() {
+    let queues = ["b", "c", "d"];
+    let shards = queues.map(|key| SlotMap::even(8).owner_of_key(key.as_bytes()));
+    assert_eq!(BTreeSet::from(shards).len(), queues.len());
+    let call = |text: &str| repeated(1, text).remove(0);
+    let workers = Vec::from_iter((0..200).map(|at| (Machine(at % 4), call("brpop b c d 0;"))));
+    let [few, many] = [1000, 10_000].map(|jobs| {
+        let push = |job: usize| call(&format!("lpush {} {job};", queues[job % 3]));
+        let mut cluster = Cluster::with_round_trip(4, 8, Duration::from_millis(1)).unwrap();
+        let pushes = Vec::from_iter((0..jobs).map(push));
+        cluster.run_jobs(&pushes, &workers).unwrap()
+    });
+    assert!(many <= 12 * few, "{few} and {many} entries");
 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use base::Format;
 use sim::fault::{Death, Fault, Machines, ProtocolStep, StepCrash, Victim};
 use sim::plan::{Plan, Storage};
 use sim::run::run;
@@ -14,7 +13,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const BEGIN: Duration = Duration::from_secs(3);
 
 /// Three nodes with three shards run only the multi-key workload.
-fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
+fn holds(seed: u64, faults: Vec<(Duration, Fault)>, end: Duration) -> Report {
     let mut plan = Plan {
         scarce_memory: false,
         seed,
@@ -38,8 +37,8 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
         cold_machine: None,
         pubsub: false,
         events: true,
-        newer: Machines(if format == Format::LATEST { 0 } else { 2 }),
-        older_format: format.number().into(),
+        newer: Machines(0),
+        older_format: 4,
         patient: Machines(0),
         disk_bytes: None,
         storage: Storage::default(),
@@ -62,7 +61,7 @@ fn holds(seed: u64, format: Format, faults: Vec<(Duration, Fault)>, end: Duratio
 fn without_faults_no_transaction_is_refused() {
     for seed in 1..=4 {
         // The run itself fails for a refusal after the faults' end.
-        let report = holds(seed, Format::LATEST, Vec::new(), BEGIN);
+        let report = holds(seed, Vec::new(), BEGIN);
         assert!(report.transactions.answered > 20, "{report:?}");
     }
 }
@@ -71,10 +70,10 @@ fn without_faults_no_transaction_is_refused() {
 fn a_crash_at_each_step_is_survived() {
     for ((step, _), seed) in ProtocolStep::ALL.into_iter().zip(1..) {
         use ProtocolStep::{Commit, Decide, Forget, Holding, Resolve, Run, Seal};
-        let format = match step {
-            Decide | Commit | Resolve | Holding | Forget => Format::V2,
-            _ => Format::LATEST,
-        };
+        // Only a leader in format 2 causes these across shards.
+        if matches!(step, Decide | Commit | Resolve | Holding | Forget) {
+            continue;
+        }
         let mut faults = Vec::new();
         let mut at = BEGIN;
         for victim in [Victim::Coordinator, Victim::Leader] {
@@ -89,9 +88,9 @@ fn a_crash_at_each_step_is_survived() {
                 };
                 faults.push((at, Fault::CrashAtStep(crash)));
                 // Only a dead coordinator's transaction is resolved.
-                if step == Resolve || step == Seal {
+                if step == Seal {
                     let orphan = StepCrash {
-                        step: if step == Seal { Run } else { Commit },
+                        step: Run,
                         answered: false,
                         delay: Duration::ZERO,
                         victim: Victim::Coordinator,
@@ -102,7 +101,7 @@ fn a_crash_at_each_step_is_survived() {
                 at += 3 * SECOND;
             }
         }
-        let report = holds(seed, format, faults, at + 3 * SECOND);
+        let report = holds(seed, faults, at + 3 * SECOND);
         for victim in [Victim::Coordinator, Victim::Leader] {
             let has_crashed = report.crashed_at.contains(&(step, victim));
             assert!(has_crashed, "no {victim:?} crashed at {step:?}");

@@ -22,7 +22,7 @@ fn plan() -> Plan {
         replicas: 3,
         lease: true,
         newer: NEWER,
-        older_format: 1,
+        older_format: 4,
         work: Vec::new(),
         wall_offsets: vec![0; 5],
         turmoil: (seconds(3), seconds(42)),
@@ -128,28 +128,15 @@ fn what_all_nodes_read_is_used() {
         .result
         .unwrap_or_else(|violation| panic!("{violation}\n{trace}"));
     let told = format!(
-        "supports formats up to 1, but the cluster uses format {}: start a newer version",
+        "supports formats up to 4, but the cluster uses format {}: start a newer version",
         Format::LATEST
     );
     assert!(trace.contains(&told), "{trace}");
 }
 
 #[test]
-fn transactions_and_resizes_run_in_format_2_and_through_an_upgrade() {
-    transactions_and_resizes_run_from(Format::V2);
-}
-
-#[test]
-fn transactions_and_resizes_run_in_format_3_and_through_an_upgrade() {
-    transactions_and_resizes_run_from(Format::V3);
-}
-
-#[test]
 fn transactions_and_resizes_run_in_format_4_and_through_an_upgrade() {
-    transactions_and_resizes_run_from(Format::V4);
-}
-
-fn transactions_and_resizes_run_from(oldest: Format) {
+    let oldest = Format::OLDEST_SERVED;
     for upgrades in [false, true] {
         let plans = (1..).map(Plan::with_resizes).filter(|plan| {
             let has = |wanted: fn(&Fault) -> bool| plan.faults.iter().any(|(_, it)| wanted(it));

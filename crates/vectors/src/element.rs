@@ -1,4 +1,4 @@
-//! The element types of blobs. All are decoded to `f32`, which is the only type that is stored.
+//! The element types of blobs.
 
 /// The type of the elements in a blob. They are little-endian.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,14 +23,14 @@ impl Element {
         }
     }
 
-    /// The elements of a blob; `None` unless it has exactly `dimensions`, and all are finite as `f32`.
-    pub fn decode(self, blob: &[u8], dimensions: usize) -> Option<Vec<f32>> {
+    /// The elements of a blob; `None` unless it has exactly `dimensions`, and all are finite.
+    pub fn decode(self, blob: &[u8], dimensions: usize) -> Option<Vec<f64>> {
         if dimensions.checked_mul(self.size_bytes())? != blob.len() {
             return None;
         }
         let vector = match self {
             Element::Float32 => convert(blob, f32::from_le_bytes),
-            Element::Float64 => convert(blob, |bytes| f64::from_le_bytes(bytes) as f32),
+            Element::Float64 => convert(blob, f64::from_le_bytes),
             Element::Float16 => convert(blob, |bytes| from_half(u16::from_le_bytes(bytes))),
             Element::BFloat16 => convert(blob, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
             Element::Int8 => convert(blob, |bytes| f32::from(i8::from_le_bytes(bytes))),
@@ -40,8 +40,15 @@ impl Element {
     }
 }
 
-fn convert<const SIZE: usize>(blob: &[u8], one: impl Fn([u8; SIZE]) -> f32) -> Vec<f32> {
-    blob.as_chunks().0.iter().copied().map(one).collect()
+fn convert<const SIZE: usize, T: Into<f64>>(
+    blob: &[u8],
+    one: impl Fn([u8; SIZE]) -> T,
+) -> Vec<f64> {
+    blob.as_chunks()
+        .0
+        .iter()
+        .map(|it| one(*it).into())
+        .collect()
 }
 
 /// Widens IEEE 754's binary16, but turns NaN into an infinity.
@@ -65,7 +72,7 @@ mod tests {
 
     #[test]
     fn each_type_is_decoded() {
-        let cases: [(Element, &[u8], &[f32]); 8] = [
+        let cases: [(Element, &[u8], &[f64]); 8] = [
             (
                 Element::Float32,
                 &[0, 0, 0xc0, 0x3f, 0, 0, 0, 0xc0],
@@ -104,7 +111,7 @@ mod tests {
         let cases: [(Element, &[u8]); 6] = [
             (Element::Float32, &f32::NAN.to_le_bytes()),
             (Element::Float32, &f32::NEG_INFINITY.to_le_bytes()),
-            (Element::Float64, &1e39f64.to_le_bytes()),
+            (Element::Float64, &f64::INFINITY.to_le_bytes()),
             (Element::Float16, &[0, 0x7c]),
             (Element::Float16, &[1, 0xfe]),
             (Element::BFloat16, &[0x80, 0x7f]),

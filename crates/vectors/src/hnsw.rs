@@ -13,6 +13,7 @@ mod adoption;
 mod linking;
 mod links;
 mod saved;
+mod seen;
 mod state;
 mod sweep;
 #[cfg(test)]
@@ -174,7 +175,7 @@ impl Hnsw {
 
     /// What it will take beyond [`Hnsw::memory_bytes`] for the lowest level, once so many ids are linked.
     pub(crate) fn growth_bytes(&self, ids: usize) -> usize {
-        let each = size_of::<Slot>() + (1 + self.links.capacity(0)) * size_of::<u32>();
+        let each = size_of::<Slot>() + links::row_words(self.links.capacity(0)) * size_of::<u32>();
         ids.saturating_sub(self.slots.len()) * each
     }
 
@@ -184,8 +185,13 @@ impl Hnsw {
     }
 
     /// The owners of a node and of its twins. The first is `None` if the node itself was removed.
+    #[inline]
     fn owners(&self, store: &Store, node: u32) -> impl Iterator<Item = Option<u32>> {
-        let count = self.slot(node).twins as usize;
+        // Most graphs have no twins, and the slot would be a cache miss.
+        let count = match self.twins.is_empty() {
+            true => 0,
+            false => self.slot(node).twins as usize,
+        };
         let twins = (count > 0).then(|| self.twins.iter_from((node, 0)).take(count));
         let twins = twins.into_iter().flatten().map(|&(_, twin)| twin);
         std::iter::once(node).chain(twins).map(|id| store.owner(id))
@@ -200,10 +206,12 @@ impl Hnsw {
         xxh3_64_with_seed(bytes.as_flattened(), seed)
     }
 
+    #[inline]
     fn is_node(&self, id: u32) -> bool {
         self.slot(id).role == Role::Node
     }
 
+    #[inline]
     fn slot(&self, id: u32) -> &Slot {
         &self.slots.get(id)[0]
     }

@@ -1,69 +1,84 @@
 //! The sums over two vectors, with the same bits on every processor.
 //!
 //! The source fixes the order of all additions, and Rust neither reorders them nor fuses them with
-//! multiplications. The compiler maps the lanes to SIMD registers: SSE2 or NEON, which every processor
-//! of its architecture has, and AVX2 in a second copy that is chosen at run time.
+//! multiplications. The number of lanes is fixed too. Only the instructions that process them are chosen at run time.
+//!
+//! A distance mostly waits for memory. So the sums take the vector that the caller compares `next`, which may be empty, and prefetch it
+//! line by line as they go. A burst of prefetches would stall until most of them are served.
 
 #![allow(
     unsafe_code,
     reason = "AVX2 is detected at run time, and loads and prefetches are intrinsics"
 )]
 
-/// The `f32` in an AVX2 register.
+use std::ops::{Mul, Sub};
+
+use fearless_simd::prelude::*;
+use fearless_simd::{Level, dispatch, f32x8};
+
+/// The lanes of a register.
 const WIDTH: usize = 8;
 /// Independent sums hide the latency of an addition.
 const REGISTERS: usize = 4;
+const LINE_BYTES: usize = 64;
+/// The most that [`prefetch`] requests. The processor detects the rest of a longer read.
+const PREFETCH_BYTES: usize = 2048;
 
-pub(crate) fn dot(a: &[f32], b: &[f32]) -> f32 {
-    dispatch(a, b, |x, y| x * y)
+#[inline(never)]
+pub(crate) fn dot(a: &[f32], b: &[f32], next: &[f32]) -> f32 {
+    dispatch!(Level::new(), simd => sum::<_, false>(simd, a, b, next))
 }
 
-pub(crate) fn squared_l2(a: &[f32], b: &[f32]) -> f32 {
-    dispatch(a, b, |x, y| (x - y) * (x - y))
+#[inline(never)]
+pub(crate) fn squared_l2(a: &[f32], b: &[f32], next: &[f32]) -> f32 {
+    dispatch!(Level::new(), simd => sum::<_, true>(simd, a, b, next))
 }
 
-fn dispatch(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx2") {
-        // SAFETY: The function is safe code that needs only AVX2, which this processor has.
-        return unsafe { sum_avx2(a, b, term) };
-    }
-    sum(a, b, term)
-}
-
-#[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "avx2")]
-fn sum_avx2(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    sum(a, b, term)
-}
-
-/// It is always inlined, so that it is compiled with the features of its caller.
 #[inline(always)]
-fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
-    let (wide, a, b) = accumulate([0.0; WIDTH * REGISTERS], a, b, &term);
-    let folded = std::array::from_fn(|i| {
-        (wide[i] + wide[i + WIDTH]) + (wide[i + 2 * WIDTH] + wide[i + 3 * WIDTH])
-    });
-    let (lanes, a, b) = accumulate::<WIDTH>(folded, a, b, &term);
-    let total = lanes.into_iter().fold(0.0, |total, lane| total + lane);
-    accumulate([total], a, b, &term).0[0]
+fn term<T: Copy + Mul<Output = T> + Sub<Output = T>, const IS_L2: bool>(x: T, y: T) -> T {
+    if IS_L2 { (x - y) * (x - y) } else { x * y }
 }
 
-/// Adds the terms of all full blocks to the lanes, and returns the rest of both vectors too.
+/// It is always inlined, so that it is compiled with the features of its caller. Its loops use indexes, because
+/// some profiles do not inline `zip`.
 #[inline(always)]
-fn accumulate<'v, const LANES: usize>(
-    mut lanes: [f32; LANES],
-    a: &'v [f32],
-    b: &'v [f32],
-    term: &impl Fn(f32, f32) -> f32,
-) -> ([f32; LANES], &'v [f32], &'v [f32]) {
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<LANES>(), b.as_chunks::<LANES>());
-    for (a, b) in a.iter().zip(b) {
-        for i in 0..LANES {
-            lanes[i] += term(a[i], b[i]);
+fn sum<S: Simd, const IS_L2: bool>(simd: S, a: &[f32], b: &[f32], next: &[f32]) -> f32 {
+    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<WIDTH>(), b.as_chunks::<WIDTH>());
+    let ((a_blocks, a), (b_blocks, b)) = (a.as_chunks::<REGISTERS>(), b.as_chunks::<REGISTERS>());
+    let (next_blocks, next_rest) = next.as_chunks::<{ WIDTH * REGISTERS }>();
+    let mut next_blocks = next_blocks.iter();
+    let mut wide = [f32x8::splat(simd, 0.0); REGISTERS];
+    for at in 0..a_blocks.len().min(b_blocks.len()) {
+        if let Some(block) = next_blocks.next() {
+            prefetch_line(&block[0]);
+            prefetch_line(&block[LINE_BYTES / size_of::<f32>()]);
+        }
+        for i in 0..REGISTERS {
+            wide[i] += terms::<S, IS_L2>(simd, &a_blocks[at][i], &b_blocks[at][i]);
         }
     }
-    (lanes, a_rest, b_rest)
+    // Vectors are not aligned to lines, so the last element may be in a line of its own.
+    prefetch(&next[next.len().saturating_sub(next_rest.len() + 1)..]);
+    let mut lanes = (wide[0] + wide[1]) + (wide[2] + wide[3]);
+    for at in 0..a.len().min(b.len()) {
+        lanes += terms::<S, IS_L2>(simd, &a[at], &b[at]);
+    }
+    let mut total = 0.0;
+    for lane in lanes.as_array() {
+        total += lane;
+    }
+    for at in 0..a_rest.len().min(b_rest.len()) {
+        total += term::<f32, IS_L2>(a_rest[at], b_rest[at]);
+    }
+    total
+}
+
+#[inline(always)]
+fn terms<S: Simd, const IS_L2: bool>(simd: S, a: &[f32; WIDTH], b: &[f32; WIDTH]) -> f32x8<S> {
+    term::<_, IS_L2>(
+        f32x8::load_array_ref(simd, a),
+        f32x8::load_array_ref(simd, b),
+    )
 }
 
 /// The inner product of the signed bytes that the words hold. It cannot overflow for up to 2^16 bytes.
@@ -108,38 +123,50 @@ fn dot_of_bytes_avx2(a: &[f32], b: &[f32]) -> i32 {
 
 /// The Hamming distance of an even number of words.
 pub(crate) fn differing_bits(a: &[f32], b: &[f32]) -> u32 {
-    #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("popcnt") {
-        // SAFETY: The function is safe code that needs only POPCNT, which this processor has.
-        return unsafe { differing_bits_popcnt(a, b) };
-    }
-    portable_differing_bits(a, b)
-}
-
-#[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "popcnt")]
-fn differing_bits_popcnt(a: &[f32], b: &[f32]) -> u32 {
-    portable_differing_bits(a, b)
+    dispatch!(Level::new(), _simd => portable_differing_bits(a, b))
 }
 
 #[inline(always)]
 fn portable_differing_bits(a: &[f32], b: &[f32]) -> u32 {
     let wide = |[low, high]: &[f32; 2]| u64::from(high.to_bits()) << 32 | u64::from(low.to_bits());
-    let pairs = a.as_chunks().0.iter().zip(b.as_chunks().0);
-    pairs.map(|(a, b)| (wide(a) ^ wide(b)).count_ones()).sum()
+    let mut bits = 0;
+    for (a, b) in a.as_chunks().0.iter().zip(b.as_chunks().0) {
+        bits += (wide(a) ^ wide(b)).count_ones();
+    }
+    bits
 }
 
-/// Begins to load about the first `bytes` into the second-level cache, on x86-64.
-#[inline]
-pub(crate) fn prefetch(vector: &[f32], bytes: usize) {
+/// Begins to load the start of a row into the cache. Its elements must fit in a line.
+#[inline(always)]
+pub(crate) fn prefetch<T>(row: &[T]) {
+    let row = &row[..row.len().min(PREFETCH_BYTES / size_of::<T>())];
+    if let Some(last) = row.last() {
+        for line in row.chunks(LINE_BYTES / size_of::<T>()) {
+            prefetch_line(&line[0]);
+        }
+        prefetch_line(last);
+    }
+}
+
+/// Begins to load the first line of a row. For many rows in turn, this overlaps the translations of their addresses.
+#[inline(always)]
+pub(crate) fn prefetch_start(row: &[f32]) {
+    if let Some(first) = row.first() {
+        prefetch_line(first);
+    }
+}
+
+/// Begins to load the line in which a value starts into the cache, on x86-64.
+#[inline(always)]
+fn prefetch_line<T>(value: &T) {
     #[cfg(target_arch = "x86_64")]
-    for line in vector.chunks(16).take(bytes / 64) {
-        use std::arch::x86_64::{_MM_HINT_T1, _mm_prefetch};
+    {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         // SAFETY: Every x86-64 processor has SSE, and a prefetch has no effect on the program.
-        unsafe { _mm_prefetch::<_MM_HINT_T1>(line.as_ptr().cast()) };
+        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) };
     }
     #[cfg(not(target_arch = "x86_64"))]
-    let _ = (vector, bytes);
+    let _ = value;
 }
 
 #[cfg(test)]
@@ -163,8 +190,8 @@ mod tests {
             assert!(error.abs() <= 4e-7 * terms.map(f64::abs).sum::<f64>());
         };
         for pair in pairs() {
-            check(dot(&pair[0], &pair[1]), &pair, |x, y| x * y);
-            check(squared_l2(&pair[0], &pair[1]), &pair, |x, y| {
+            check(dot(&pair[0], &pair[1], &[]), &pair, |x, y| x * y);
+            check(squared_l2(&pair[0], &pair[1], &[]), &pair, |x, y| {
                 (x - y) * (x - y)
             });
         }
@@ -195,10 +222,10 @@ mod tests {
     fn every_processor_computes_the_same_bits() {
         let mut digest = 0;
         for [a, b] in pairs() {
-            let dispatched = [dot(&a, &b), squared_l2(&a, &b)].map(f32::to_bits);
+            let dispatched = [dot(&a, &b, &a), squared_l2(&a, &b, &[])].map(f32::to_bits);
             let portable = [
-                sum(&a, &b, |x, y| x * y),
-                sum(&a, &b, |x, y| (x - y) * (x - y)),
+                dispatch!(Level::baseline(), simd => sum::<_, false>(simd, &a, &b, &[])),
+                dispatch!(Level::baseline(), simd => sum::<_, true>(simd, &a, &b, &a)),
             ];
             assert_eq!(dispatched, portable.map(f32::to_bits));
             for bits in dispatched {

@@ -1,11 +1,12 @@
 //! Distances between vectors, and the nearest neighbours of one. This crate knows neither keys nor commands.
 //!
-//! Changes take effect at once, and leave the graph's work to [`Vectors::link`]. Until then, queries
+//! Changes take effect at once, and leave the graph's work to [`Vectors::link`] or a [`LinkTask`]. Until then, queries
 //! scan new vectors and route through removed ones. The same calls give the same results everywhere.
 //!
 //! The graph of a [`Linked`] is the content of a vector set. So the distances, the choice of links, the sweep and the numbers of distances
-//! that calls return are part of format 4. A test of the `values` crate pins them with a digest. A change needs a feature of a later format.
+//! that calls return are part of format 4. A test of the `extension-types` crate pins them with a digest. A change needs a feature of a later format.
 
+mod doubles;
 mod element;
 mod hnsw;
 mod kernel;
@@ -14,6 +15,7 @@ mod metric;
 mod quantization;
 mod rows;
 mod store;
+mod task;
 mod tree;
 
 pub use element::Element;
@@ -24,6 +26,8 @@ pub use metric::Metric;
 pub use quantization::Quantization;
 pub use rows::Rows;
 use store::Store;
+pub use task::LinkTask;
+use task::Pending;
 pub use tree::Map;
 use tree::Set;
 
@@ -60,6 +64,10 @@ pub struct Vectors {
     /// The distances that a sweep may compute before the next insertion: as many as the last one did.
     sweep_credit: usize,
     adoption: Option<Box<Reload>>,
+    /// The task that is changing a copy of the graph.
+    pending: Option<Box<Pending>>,
+    /// The distances of tasks that [`Vectors::link_by_task`] has yet to return.
+    unreported: usize,
 }
 
 base::defrag_fields!(Vectors: store, unlinked, graph);
@@ -73,14 +81,39 @@ impl Vectors {
             graph: graph.map(|parameters| Hnsw::new(parameters, seed)),
             sweep_credit: 0,
             adoption: None,
+            pending: None,
+            unreported: 0,
         }
+    }
+
+    /// The same as [`Vectors::new`], but its elements and distances have 64 bits. The graph compares distances that are rounded to 32.
+    pub fn of_doubles(
+        dimensions: usize,
+        metric: Metric,
+        graph: Option<Graph>,
+        seed: u64,
+    ) -> Vectors {
+        Vectors {
+            store: Store::of_doubles(dimensions, metric),
+            ..Vectors::new(dimensions, metric, graph, seed)
+        }
+    }
+
+    /// Whether it was made by [`Vectors::of_doubles`].
+    pub fn has_doubles(&self) -> bool {
+        self.store.has_doubles()
+    }
+
+    /// The memory of the elements of one vector.
+    pub fn vector_bytes(&self) -> usize {
+        self.store.row_bytes()
     }
 
     /// Adds a vector without computing a distance. It is unlinked, but found at once. An owner may have several.
     ///
     /// Here and in other methods, elements that are missing or not finite count as 0, and surplus ones are ignored.
-    pub fn insert(&mut self, owner: u32, vector: &[f32]) -> VectorId {
-        let id = self.store.insert(owner, vector);
+    pub fn insert(&mut self, owner: u32, vector: &[impl Copy + Into<f64>]) -> VectorId {
+        let id = (self.store).insert_prepared(owner, &self.store.prepare(vector));
         self.unlinked.insert(id);
         VectorId(id)
     }
@@ -90,17 +123,26 @@ impl Vectors {
         if self.store.owner(id.0).is_none() {
             return;
         }
+        self.finish_task();
         self.store.set_owner(id.0, None);
-        let is_linked = !self.unlinked.remove(&id.0);
+        match &mut self.pending {
+            Some(pending) => pending.removed.push(id.0),
+            None => self.detach(id.0),
+        }
+    }
+
+    /// Completes the removal of a vector that has lost its owner.
+    fn detach(&mut self, id: u32) {
+        let is_linked = !self.unlinked.remove(&id);
         match &mut self.graph {
-            Some(graph) if is_linked => graph.remove(&mut self.store, id.0),
-            _ => self.store.release(id.0),
+            Some(graph) if is_linked => graph.remove(&mut self.store, id),
+            _ => self.store.release(id),
         }
     }
 
     /// Whether a stored vector is what `insert` would store for this one.
-    pub fn equals(&self, id: VectorId, vector: &[f32]) -> bool {
-        self.store.owner(id.0).is_some() && self.store.vector(id.0) == self.store.prepare(vector)
+    pub fn equals(&self, id: VectorId, vector: &[impl Copy + Into<f64>]) -> bool {
+        self.store.owner(id.0).is_some() && self.store.holds(id.0, &self.store.prepare(vector))
     }
 
     /// Gives a vector to another owner, and keeps its links.
@@ -113,7 +155,12 @@ impl Vectors {
     /// Links and repairs until it has computed about that many distances. Returns how many it has.
     ///
     /// It finishes the node that it has begun, and counts a step without distances as one.
+    ///
+    /// # Panics
+    ///
+    /// If it [has a task](Vectors::has_task).
     pub fn link(&mut self, distances: usize) -> usize {
+        assert!(!self.has_task(), "a task is changing the graph");
         let Some(graph) = &mut self.graph else {
             return 0;
         };
@@ -147,19 +194,38 @@ impl Vectors {
     /// Removed vectors wait uncounted until they are a tenth of the graph.
     pub fn backlog(&self) -> usize {
         let waiting = |graph: &Hnsw| self.unlinked.len() + graph.backlog();
-        (self.graph.as_ref().map_or(0, waiting)).max(self.is_adopting().into())
+        let is_busy = self.is_adopting() || self.has_task();
+        (self.graph.as_ref().map_or(0, waiting)).max(is_busy.into())
     }
 
     /// Prepares a query.
-    pub fn probe(&self, vector: &[f32]) -> Probe {
+    pub fn probe(&self, vector: &[impl Copy + Into<f64>]) -> Probe {
         Probe(self.store.prepare(vector))
     }
 
     /// It is never NaN, and has the same bits on every processor. For a removed vector it is infinite.
-    pub fn distance(&self, probe: &Probe, id: VectorId) -> f32 {
+    pub fn distance(&self, probe: &Probe, id: VectorId) -> f64 {
         match self.store.owner(id.0) {
-            Some(_) => self.store.distance(&probe.0, id.0),
-            None => f32::INFINITY,
+            Some(_) => self.between(probe, self.store.vector(id.0), &[]),
+            None => f64::INFINITY,
+        }
+    }
+
+    /// The [distance](Vectors::distance) of each of these vectors, which must not be removed. It is faster than a call for each.
+    pub fn distances(
+        &self,
+        probe: &Probe,
+        ids: impl Iterator<Item = VectorId>,
+    ) -> impl Iterator<Item = f64> {
+        let vectors = self.store.with_next(ids.map(|id| id.0));
+        vectors.map(|(_, vector, next)| self.between(probe, vector, next))
+    }
+
+    #[inline]
+    fn between(&self, probe: &Probe, vector: &[f32], next: &[f32]) -> f64 {
+        match self.store.has_doubles() {
+            true => doubles::distance(self.store.metric(), &probe.0, vector, next),
+            false => self.store.between(&probe.0, vector, next).into(),
         }
     }
 
@@ -179,8 +245,8 @@ impl Vectors {
             Some(graph) => graph.nearest(&self.store, &probe.0, ef, (limit, usize::MAX), accepted),
             None => (Vec::new(), 0),
         };
-        let owned = |&id: &u32| Some((id, self.store.owner(id).filter(|&owner| accepted(owner))?));
-        let unlinked = self.unlinked.iter().filter_map(owned);
+        let is_accepted = |&id: &u32| self.store.owner(id).is_some_and(accepted);
+        let unlinked = self.unlinked.iter().copied().filter(is_accepted);
         let left = limit.checked_sub(spent)?;
         if self.unlinked.len() > left && unlinked.clone().nth(left).is_some() {
             return None;
@@ -188,8 +254,8 @@ impl Vectors {
         for (owner, distance) in linked {
             visit(owner, distance);
         }
-        for (id, owner) in unlinked {
-            visit(owner, self.store.distance(&probe.0, id));
+        for (id, distance) in self.store.distances(&probe.0, unlinked) {
+            visit(self.store.owner(id).expect("it was accepted"), distance);
             spent += 1;
         }
         Some(spent)
@@ -206,7 +272,8 @@ impl Vectors {
 
     /// The part of that which removed vectors take until [`Vectors::link`] has swept them.
     pub fn removed_bytes(&self) -> usize {
-        self.graph.as_ref().map_or(0, Hnsw::removed) * self.store.row_bytes()
+        let postponed = self.pending.as_ref().map_or(0, |it| it.removed.len());
+        (self.graph.as_ref().map_or(0, Hnsw::removed) + postponed) * self.store.row_bytes()
     }
 
     /// Appends a chunk of a [`SavedGraph`], which ends soon after `out` has `until` bytes. Returns where the next one starts; the first

@@ -156,6 +156,13 @@ impl Linked {
         self.store.distance(&vector.0, id)
     }
 
+    /// The ids and distances of all accepted vectors, in the order of the ids.
+    pub fn scan(&self, vector: &Probe, accepted: &dyn Fn(u32) -> bool) -> Vec<(u32, f32)> {
+        let ids =
+            (0..self.ids() as u32).filter(|&id| self.store.owner(id).is_some() && accepted(id));
+        self.store.distances(&vector.0, ids).collect()
+    }
+
     /// The ids and distances of the `ef` best accepted vectors that a walk finds, and the distances computed.
     /// On the lowest level, it follows the links of at most `expansions` nodes.
     pub fn nearest(

@@ -34,17 +34,18 @@ impl Metric {
         vector
     }
 
-    /// The distance between two prepared vectors. It may be infinite, but is never NaN.
-    pub(crate) fn distance(self, a: &[f32], b: &[f32]) -> f32 {
+    /// The distance between two prepared vectors. It may be infinite, but is never NaN. It prefetches `next`.
+    #[inline]
+    pub(crate) fn distance(self, a: &[f32], b: &[f32], next: &[f32]) -> f32 {
         match self {
-            Metric::L2 => kernel::squared_l2(a, b),
-            Metric::InnerProduct => match kernel::dot(a, b) {
+            Metric::L2 => kernel::squared_l2(a, b, next),
+            Metric::InnerProduct => match kernel::dot(a, b, next) {
                 product if product.is_finite() => 1.0 - product,
                 _ => (1.0 - wide_dot(a, b)) as f32,
             },
-            Metric::Cosine => match 1.0 - kernel::dot(a, b) {
+            Metric::Cosine => match 1.0 - kernel::dot(a, b, next) {
                 // For unit vectors this is the same quantity, and exactly 0 for equal ones.
-                ..SMALL_ANGLE => kernel::squared_l2(a, b) / 2.0,
+                ..SMALL_ANGLE => kernel::squared_l2(a, b, &[]) / 2.0,
                 distance => distance.min(2.0),
             },
         }
@@ -81,7 +82,7 @@ mod tests {
             (Cosine, [0.0, 0.0], [0.0, 0.0], 1.0),
         ];
         for (metric, a, b, expected) in cases {
-            let distance = metric.distance(&metric.prepare(&a, 2), &metric.prepare(&b, 2));
+            let distance = metric.distance(&metric.prepare(&a, 2), &metric.prepare(&b, 2), &[]);
             assert_eq!(
                 distance.to_bits(),
                 expected.to_bits(),

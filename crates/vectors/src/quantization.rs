@@ -85,7 +85,7 @@ impl Quantization {
 
     /// The inverse of [`Quantization::join`]. A form without a range gives 0.
     pub fn split(self, row: &Probe, dimensions: usize) -> (Vec<u8>, f32) {
-        let mut bytes: Vec<u8> = row.0.iter().flat_map(|it| it.to_le_bytes()).collect();
+        let mut bytes = Vec::from_iter(row.0.iter().map(|it| it.to_le_bytes())).into_flattened();
         bytes.truncate(self.element_bytes(dimensions));
         let range = row.0.last().filter(|_| self == Quantization::Bytes);
         (bytes, range.copied().unwrap_or(0.0))
@@ -103,8 +103,12 @@ impl Quantization {
     }
 
     /// The cosine distance of two rows, or for bits twice the share that differs. It is between 0 and 2 for rows of any content.
+    /// It prefetches `next`.
     #[inline]
-    pub(crate) fn distance(self, dimensions: usize, a: &[f32], b: &[f32]) -> f32 {
+    pub(crate) fn distance(self, dimensions: usize, a: &[f32], b: &[f32], next: &[f32]) -> f32 {
+        if self != Quantization::None {
+            kernel::prefetch(next);
+        }
         let distance = match (self, a, b) {
             (Quantization::Bytes, [a @ .., a_range], [b @ .., b_range]) => {
                 let scale = (a_range / STEPS) * (b_range / STEPS);
@@ -113,7 +117,7 @@ impl Quantization {
             (Quantization::Bits, ..) => {
                 kernel::differing_bits(a, b) as f32 * 2.0 / dimensions as f32
             }
-            _ => Metric::Cosine.distance(a, b),
+            _ => Metric::Cosine.distance(a, b, next),
         };
         match distance {
             ..=0.0 => 0.0,

@@ -87,7 +87,7 @@ impl<T: Clone + Default> Rows<T> {
     }
 
     /// A row, which must exist.
-    #[inline]
+    #[inline(always)]
     pub fn get(&self, row: u32) -> &[T] {
         let (group, chunk, start) = self.locate(row);
         &self.groups[group][chunk][start..start + self.width]
@@ -100,7 +100,7 @@ impl<T: Clone + Default> Rows<T> {
         &mut Arc::make_mut(&mut group[chunk])[start..start + self.width]
     }
 
-    #[inline]
+    #[inline(always)]
     fn locate(&self, row: u32) -> (usize, usize, usize) {
         let (chunk, within) = (row as usize >> self.shift, row & ((1 << self.shift) - 1));
         (

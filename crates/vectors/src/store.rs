@@ -4,13 +4,15 @@
 
 use crate::rows::Rows;
 use crate::tree::Set;
-use crate::{Metric, Quantization, Usage};
+use crate::{Metric, Quantization, Usage, doubles};
 
 #[derive(Clone)]
 pub(crate) struct Store {
     metric: Metric,
     /// The form of rows that the caller prepares, which also defines their distance.
     quantization: Option<Quantization>,
+    /// Whether the rows hold [`doubles`].
+    has_doubles: bool,
     dimensions: usize,
     elements: Rows<f32>,
     /// Without it, an id is the number of its row, which stays while the id is free.
@@ -57,6 +59,7 @@ impl Store {
         Store {
             metric,
             quantization: None,
+            has_doubles: false,
             dimensions,
             elements: Rows::new(dimensions),
             packing: Some(Packing {
@@ -65,6 +68,14 @@ impl Store {
             }),
             owners: Rows::new(1),
             free: Set::default(),
+        }
+    }
+
+    pub(crate) fn of_doubles(dimensions: usize, metric: Metric) -> Store {
+        Store {
+            has_doubles: true,
+            elements: Rows::new(2 * dimensions),
+            ..Store::new(dimensions, metric)
         }
     }
 
@@ -90,12 +101,17 @@ impl Store {
         self.metric
     }
 
-    pub(crate) fn prepare(&self, vector: &[f32]) -> Vec<f32> {
-        self.metric.prepare(vector, self.dimensions)
+    #[inline]
+    pub(crate) fn has_doubles(&self) -> bool {
+        self.has_doubles
     }
 
-    pub(crate) fn insert(&mut self, owner: u32, vector: &[f32]) -> u32 {
-        self.insert_prepared(owner, &self.prepare(vector))
+    pub(crate) fn prepare(&self, vector: &[impl Copy + Into<f64>]) -> Vec<f32> {
+        if self.has_doubles {
+            return doubles::prepare(self.metric, vector, self.dimensions);
+        }
+        let singles = Vec::from_iter(vector.iter().map(|&x| x.into() as f32));
+        self.metric.prepare(&singles, self.dimensions)
     }
 
     pub(crate) fn insert_prepared(&mut self, owner: u32, prepared: &[f32]) -> u32 {
@@ -143,7 +159,7 @@ impl Store {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn vector(&self, id: u32) -> &[f32] {
         self.vector_in(self.row(id))
     }
@@ -162,10 +178,11 @@ impl Store {
 
     /// The size of a vector that is not quantized.
     pub(crate) fn row_bytes(&self) -> usize {
-        self.dimensions * size_of::<f32>()
+        self.dimensions * if self.has_doubles { 8 } else { 4 }
     }
 
     /// `None` for every id but that of a live vector.
+    #[inline]
     pub(crate) fn owner(&self, id: u32) -> Option<u32> {
         if (id as usize) < self.owners.len() {
             self.owners.get(id)[0]
@@ -179,15 +196,38 @@ impl Store {
     }
 
     pub(crate) fn distance(&self, prepared: &[f32], id: u32) -> f32 {
-        self.between(prepared, self.vector(id))
+        self.between(prepared, self.vector(id), &[])
     }
 
-    /// The distance between two prepared vectors.
+    /// Each id with its distance. It is faster than a call of [`Store::distance`] for each.
+    pub(crate) fn distances(
+        &self,
+        prepared: &[f32],
+        ids: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = (u32, f32)> {
+        let vectors = self.with_next(ids);
+        vectors.map(|(id, vector, next)| (id, self.between(prepared, vector, next)))
+    }
+
+    /// Each id with its vector and that of the next id, which is empty for the last.
+    pub(crate) fn with_next(
+        &self,
+        ids: impl Iterator<Item = u32>,
+    ) -> impl Iterator<Item = (u32, &[f32], &[f32])> {
+        let mut vectors = ids.map(|id| (id, self.vector(id))).peekable();
+        std::iter::from_fn(move || {
+            let (id, vector) = vectors.next()?;
+            Some((id, vector, vectors.peek().map_or(&[][..], |it| it.1)))
+        })
+    }
+
+    /// The distance between two prepared vectors. It prefetches the vector that the caller compares `next`, which may be empty.
     #[inline]
-    pub(crate) fn between(&self, a: &[f32], b: &[f32]) -> f32 {
+    pub(crate) fn between(&self, a: &[f32], b: &[f32], next: &[f32]) -> f32 {
         match self.quantization {
-            Some(form) => form.distance(self.dimensions, a, b),
-            None => self.metric.distance(a, b),
+            Some(form) => form.distance(self.dimensions, a, b, next),
+            None if self.has_doubles => doubles::distance(self.metric, a, b, next) as f32,
+            None => self.metric.distance(a, b, next),
         }
     }
 

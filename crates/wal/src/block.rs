@@ -1,4 +1,4 @@
-//! Blocks: what one group commit writes.
+//! Blocks: each holds the records of one group commit.
 
 use crate::wal::LogPosition;
 
@@ -13,12 +13,12 @@ use crate::wal::LogPosition;
 /// | 4 | 4 | CRC-32C of all that follows, to the end of the body, seeded with that of the segment's sequence number |
 /// | 8 | 8 | position: that of the block's first byte in the log |
 /// | 16 | 8 | previous: where the block before it ended; its own position unless it is the first of a segment |
-/// | 24 | 8 | synced upto: all below it was durable when the block was written |
+/// | 24 | 8 | synced upto: the log below this position was durable when the block was written |
 /// | 32 | 4 | length of the body |
 /// | 36 | | the body: records, one after the other |
 ///
-/// The seed keeps bytes that a recycled segment still holds from its former life, and blocks that
-/// were written to the wrong file, from passing; the position does so within a file.
+/// The seed invalidates old blocks in a recycled segment, and blocks that were written to the wrong file. The position invalidates blocks
+/// at a wrong offset within a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct BlockHeader {
     pub(crate) position: LogPosition,
@@ -31,8 +31,7 @@ pub(crate) const HEADER_BYTES: usize = 36;
 pub(crate) const MAGIC: [u8; 4] = *b"pBlk";
 
 impl BlockHeader {
-    /// Writes the header into the first [`HEADER_BYTES`] of `block`, whose rest is the body, or the front of it: the others
-    /// are the rest.
+    /// Writes the header into the first [`HEADER_BYTES`] of `block`. The body is the rest of `block`, followed by `others`.
     pub(crate) fn seal(&self, seed: u32, block: &mut [u8], others: &[&[u8]]) {
         let length = block.len() + others.iter().map(|other| other.len()).sum::<usize>();
         assert_eq!(length, HEADER_BYTES + self.body_length as usize);
@@ -48,8 +47,8 @@ impl BlockHeader {
         block[4..8].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Reads the fields, which only [`BlockHeader::vouches_for`] makes believable. `None` without the magic,
-    /// or for a position other than the one they were read from.
+    /// Decodes the header, which is unverified until [`BlockHeader::vouches_for`]. Returns `None` without the magic, or if the header
+    /// names another position than the one it was read from.
     pub(crate) fn peek(bytes: &[u8], position: LogPosition) -> Option<BlockHeader> {
         let bytes = bytes.first_chunk::<HEADER_BYTES>()?;
         let header = BlockHeader {
@@ -61,13 +60,13 @@ impl BlockHeader {
         (bytes[..4] == MAGIC && header.position == position).then_some(header)
     }
 
-    /// Whether `block`, of which this header was read, is what was once sealed with that [`seed`].
+    /// Whether `block`, from which this header was read, has the right length and the right checksum for that [`seed`].
     pub(crate) fn vouches_for(&self, seed: u32, block: &[u8]) -> bool {
         block.len() as u64 == self.block_length()
             && u32_at(block, 4) == crc32c::crc32c_append(seed, &block[8..])
     }
 
-    /// Header and body.
+    /// The size of header and body.
     pub(crate) fn block_length(&self) -> u64 {
         HEADER_BYTES as u64 + u64::from(self.body_length)
     }

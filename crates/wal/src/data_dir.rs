@@ -1,4 +1,4 @@
-//! A node's folder: its lock, its identity, and where the log and the snapshots are.
+//! A node's data directory: its lock, its identity, and the paths of the log and the snapshots.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -11,77 +11,76 @@ use std::time::Duration;
 use crate::{Disk, Identity, KeptFile, RealDisk};
 
 const LOCK: &str = "LOCK";
-/// Stands in the lock file behind the number of a process that stops.
+/// The word after the process id in the lock file of a process that is stopping.
 const STOPPING: &str = "stopping";
-/// A lock that is taken is looked at again so often, after such a pause.
+/// The number of retries for a held lock, and the pause before each.
 const LOOKS: u32 = 5;
 const LOOK: Duration = Duration::from_millis(10);
 
-/// A node's folder, locked against a second process for as long as this lives: the kernel drops the
-/// lock with the process, however that ends.
+/// A node's data directory, locked against a second process while this value lives. The kernel releases the lock when the process ends.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
     lock: File,
 }
 
-/// What a folder's lock tells of the process that has it.
+/// The state of the process that holds a data directory's lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holder {
-    /// There is none.
+    /// No process holds the lock.
     Nobody,
-    /// It goes on.
+    /// The process is running.
     Running,
-    /// It will soon be gone.
+    /// The process will soon exit.
     Stopping {
-        /// Its number.
+        /// The process id.
         pid: u32,
     },
 }
 
-/// A failure of the data folder.
+/// A failure of the data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process uses the folder.
+    /// Another process uses the directory.
     #[error("{} is in use by {}; give this node another node.data_dir or stop that process", path.display(), owner(*pid))]
     InUse {
-        /// The folder.
+        /// The data directory.
         path: PathBuf,
-        /// The other process, if its lock file tells.
+        /// The id of the other process, if the lock file has it.
         pid: Option<u32>,
     },
     /// An operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
-    /// The identity file cannot be understood.
+    /// The identity file, or another small file of the directory, cannot be decoded.
     #[error("{} cannot be used: {what}. Restore it from a backup, or move the data directory aside to start as a new node", path.display())]
     Damaged {
-        /// The file.
+        /// The damaged file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
-    /// The folder is of a later format.
+    /// The directory is of a later format.
     #[error("{} has format {found}, this version reads {supported}; start the version that wrote it", path.display())]
     Version {
-        /// The file.
+        /// The file with that format.
         path: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: u32,
-        /// The format that is understood.
+        /// The format that this version reads.
         supported: u32,
     },
     /// There is a log but no identity.
     #[error("{} is missing, but the directory holds a log. Restore it from a backup, or move the data directory aside to start as a new node", path.display())]
     IdentityLost {
-        /// The file.
+        /// The missing identity file.
         path: PathBuf,
     },
 }
@@ -104,7 +103,7 @@ fn owner(pid: Option<u32>) -> String {
 }
 
 impl DataDir {
-    /// Makes the folder if there is none, and locks it.
+    /// Creates the directory if necessary, and locks it.
     ///
     /// # Errors
     /// [`DataDirError`].
@@ -123,7 +122,7 @@ impl DataDir {
             .map_err(|e| DataDirError::io("open", &lock_path, e))?;
         let mut locked = lock.try_lock();
         for _ in 0..LOOKS {
-            // Another one may just look whether somebody has it.
+            // Another process may hold the lock only briefly, to check whether it is free.
             if matches!(locked, Err(TryLockError::WouldBlock)) {
                 thread::sleep(LOOK);
                 locked = lock.try_lock();
@@ -132,7 +131,7 @@ impl DataDir {
         match locked {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                // The number is a courtesy; without it the message is still right.
+                // The process id is optional; the message is right without it.
                 let pid = fs::read_to_string(&lock_path)
                     .ok()
                     .and_then(|s| s.split_whitespace().next()?.parse().ok());
@@ -143,7 +142,7 @@ impl DataDir {
             }
             Err(TryLockError::Error(e)) => return Err(DataDirError::io("lock", &lock_path, e)),
         }
-        // Over what is there, which takes no room that a full disk lacks.
+        // Overwriting in place needs no new space, so it works on a full disk.
         let text = format!("{}\n", std::process::id());
         lock.write_all_at(text.as_bytes(), 0)
             .and_then(|()| lock.set_len(text.len() as u64))
@@ -154,7 +153,7 @@ impl DataDir {
         })
     }
 
-    /// Who has that folder.
+    /// The state of the process that has locked that directory.
     pub fn holder(path: &Path) -> Holder {
         let lock = path.join(LOCK);
         let is_locked = File::open(&lock)
@@ -175,7 +174,7 @@ impl DataDir {
         }
     }
 
-    /// Lets others know that this process will soon leave the folder.
+    /// Records in the lock file that this process is stopping.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -186,22 +185,22 @@ impl DataDir {
             .map_err(|e| DataDirError::io("write", &self.path.join(LOCK), e))
     }
 
-    /// The folder.
+    /// The path of the data directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the log is.
+    /// The directory of the log.
     pub fn log_dir(&self) -> PathBuf {
         self.path.join("log")
     }
 
-    /// Where the snapshots are.
+    /// The directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 
-    /// Reads the identity; `None` in a new folder.
+    /// Reads the identity; `None` in a new directory.
     ///
     /// # Errors
     /// [`DataDirError`].
@@ -215,7 +214,7 @@ impl DataDir {
         Ok(identity)
     }
 
-    /// Replaces the identity, atomically and durably. To be done before the log is first opened.
+    /// Replaces the identity, atomically and durably. Call it before the log is first opened.
     ///
     /// # Errors
     /// [`DataDirError::Io`].
@@ -223,8 +222,7 @@ impl DataDir {
         identity.store(&RealDisk, &self.path)
     }
 
-    /// Reads the map as it was last known. One that is damaged needs no more than to be told: it can be
-    /// done without.
+    /// Reads the last known cluster map. A damaged one need only be logged, because the node can start without it.
     ///
     /// # Errors
     /// [`DataDirError`].

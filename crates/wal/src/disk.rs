@@ -1,4 +1,4 @@
-//! Where files live: the real disk, or in tests one in memory that loses power and fails on command.
+//! The file system interface: the real disk, or in tests an in-memory one with injected power cuts and faults.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -9,7 +9,7 @@ use std::path::Path;
 pub(crate) const FILE_MODE: u32 = 0o600;
 const DIRECTORY_MODE: u32 = 0o700;
 
-/// The operations on files and folders that durability rests on.
+/// The operations on files and directories that durability rests on.
 pub trait Disk: Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
@@ -17,10 +17,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Opens a file that exists, to read and write it.
     ///
     /// # Errors
-    /// Those of the system; `NotFound` when there is none.
+    /// Any I/O error; `NotFound` when there is none.
     fn open(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Opens a file for reads at random places, without the system's read-ahead.
+    /// Opens a file for random reads, without the system's read-ahead.
     ///
     /// # Errors
     /// Those of [`Disk::open`].
@@ -31,92 +31,90 @@ pub trait Disk: Send + Sync + 'static {
     /// Gives a file that never changes a second name, which must be free, or else copies it. Durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         copy(&self.open(from)?, &self.create(to)?)
     }
 
-    /// Makes an empty file, in place of one of that name if there is one.
+    /// Creates an empty file, replacing any file of that name.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn create(&self, path: &Path) -> io::Result<Self::File>;
 
-    /// Gives a file another name, in place of one of that name if there is one. Durable only after
-    /// [`Disk::sync_dir`].
+    /// Renames a file, replacing any file of the new name. Durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file. Durable only after [`Disk::sync_dir`].
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a folder, sorted. Names that are no UTF-8 are left out: none of ours is.
+    /// The names in a directory, sorted. Names that are not UTF-8 are skipped, because Piccolo creates none.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Makes a folder and those above it, if they are not there yet, durably.
+    /// Durably creates a directory and its missing parents.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn create_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Makes the names in a folder durable.
+    /// Makes the names in a directory durable.
     ///
     /// # Errors
-    /// Those of the system. After one, nothing is known about what is durable.
+    /// Any I/O error. After an error, it is unknown which names are durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// How many bytes are free on the disk that a folder is on.
+    /// The free bytes of the file system that holds `dir`.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 }
 
 /// An open file of a [`Disk`].
 pub trait DiskFile: Send + Sync + 'static {
-    /// Reads into all of `buffer` from `offset` on, or up to the end of the file; how many bytes.
+    /// Reads into all of `buffer` from `offset` on, or up to the end of the file. Returns the number of bytes read.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
     /// Writes all of `bytes` at `offset`.
     ///
     /// # Errors
-    /// Those of the system; some of the bytes may have been written.
+    /// Any I/O error; some of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Makes the contents and the length durable.
     ///
     /// # Errors
-    /// Those of the system. After one, nothing is known about what is durable, and a later
-    /// success says nothing.
+    /// Any I/O error. After an error, it is unknown which data is durable, even if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 
     /// The length in bytes.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn length(&self) -> io::Result<u64>;
 
-    /// Cuts the file to that length, or makes it longer with zeros.
+    /// Truncates the file to that length, or extends it with zeros.
     ///
     /// # Errors
-    /// Those of the system.
+    /// Any I/O error.
     fn set_length(&self, length: u64) -> io::Result<()>;
 
     /// Extends an empty file with zeros and reserves their space on the disk, without writing them.
     ///
     /// # Errors
-    /// Those of the system; not every file system supports it.
+    /// Any I/O error; not every file system supports it.
     fn allocate(&self, _length: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -13,23 +13,23 @@ use crate::stock::Stock;
 use crate::wal::LogPosition;
 use crate::{Disk, WalError};
 
-/// An entry as it stands in the log.
+/// A Raft entry that was read from the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredEntry {
     /// The term it was proposed in.
     pub term: u64,
-    /// Its place in the replica's log.
+    /// Its index in the replica's log.
     pub index: u64,
     /// Opaque to the log.
     pub payload: Vec<u8>,
 }
 
-/// Reads entries of one replica without any hold of the [`Wal`](crate::Wal). It sees what was appended before it was made.
+/// Reads entries of one replica without locking the [`Wal`](crate::Wal). It sees the entries that were appended before its creation.
 pub struct EntryReader<D: Disk> {
     stock: Arc<Stock<D>>,
     /// Oldest first.
     segments: Vec<SegmentHeader>,
-    /// Where the entries stand, if they do.
+    /// The part of the log that may hold the entries.
     place: Range<LogPosition>,
     whose: (ShardId, ReplicaId),
     first: u64,
@@ -52,13 +52,12 @@ impl<D: Disk> EntryReader<D> {
         }
     }
 
-    /// Reads entries that follow each other, the first one first, until `bytes` are read or there are no more; one
-    /// at least, if it is there. `term` tells the term of each, and none behind the last that is wanted: what a log
-    /// holds may have been voided later, and only index and term together name an entry.
+    /// Reads consecutive entries from the first requested one on, until they reach `bytes` or end; at least one, if it exists. `term`
+    /// returns the expected term of each index, and `None` beyond the last wanted one. The term is needed because the log may still hold
+    /// entries that were replaced later.
     ///
     /// # Errors
-    /// [`WalError`] where the log cannot be read. So it is also when the entries were purged meanwhile. The log
-    /// itself is none the worse for it.
+    /// [`WalError`] if the log cannot be read, also if the entries were purged meanwhile. The error does not poison the log.
     pub fn read(
         &self,
         bytes: usize,
@@ -93,7 +92,7 @@ impl<D: Disk> EntryReader<D> {
                 false => ControlFlow::Continue(()),
             }
         });
-        // What stands before damage is right, and who wants more comes upon it again.
+        // The entries before the damage are valid. A caller that wants more gets the error from its next read.
         if entries.is_empty() {
             outcome?;
         }
@@ -101,11 +100,11 @@ impl<D: Disk> EntryReader<D> {
     }
 }
 
-/// Hands the records of a part of the log to `visit` in their order, until it has enough. The part begins and ends with a
-/// block, or begins with a segment; `segments` are those in which it stands, oldest first.
+/// Passes the records in a part of the log to `visit` in order, until it breaks. The part begins at a block or a segment, and ends with a
+/// block. `segments` are those that hold it, oldest first.
 ///
 /// # Errors
-/// [`WalError`] where the log cannot be read. No block is passed over.
+/// [`WalError`] if the log cannot be read. No block is skipped.
 pub(crate) fn visit_records<D: Disk>(
     stock: &Stock<D>,
     segments: &[SegmentHeader],
@@ -114,7 +113,7 @@ pub(crate) fn visit_records<D: Disk>(
 ) -> Result<(), WalError> {
     let mut buffer = Vec::new();
     let mut at = place.start;
-    // The end of the last block. Where a segment begins that is elsewhere, in one that may be gone.
+    // The end of the last block. It is unknown if the part begins with a segment, whose predecessor may be gone.
     let mut last = None;
     for header in segments.iter().filter(|header| header.end() > place.start) {
         let segment = Segment::open(&*stock.disk, &stock.dir, header.sequence)?;
@@ -127,7 +126,8 @@ pub(crate) fn visit_records<D: Disk>(
         while at < place.end.min(header.end()) {
             let offset = at.0 - header.start.0;
             let Some((found, block)) = window.block(offset)? else {
-                // A segment ends where the next block did not fit. If that is not why, the next one tells.
+                // A segment ends where the next block did not fit. If damage is the cause instead, the next segment's first block reveals
+                // that.
                 last = last.or(Some(at));
                 break;
             };

@@ -1,4 +1,4 @@
-//! What can go wrong with the log: one variant per decision of a caller.
+//! The errors of the log: one variant per decision of a caller.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,22 +9,20 @@ pub type ReplayError = Box<dyn std::error::Error + Send + Sync>;
 /// A failure of the log.
 #[derive(Debug, thiserror::Error)]
 pub enum WalError {
-    /// The disk is full: nothing was appended, nothing is damaged. Refuse writes and try again
-    /// when there is room.
+    /// The disk is full: nothing was appended, nothing is damaged. Refuse writes and try again when there is free space.
     #[error(
         "no space for a log file of {bytes} bytes at {}: {source}; free some space on that disk", path.display()
     )]
-    NoRoom {
-        /// The file that could not be made.
+    NoSpace {
+        /// The file that could not be created.
         path: PathBuf,
-        /// How large it was to be.
+        /// The intended size of the file.
         bytes: u64,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
 
-    /// The batches are larger together than one append may be: nothing was appended. Append fewer
-    /// at once.
+    /// The batches together exceed the size limit of one append, so nothing was appended. Append fewer at once.
     #[error("an append of {bytes} bytes is over the limit of {limit}")]
     TooLarge {
         /// The size of the append.
@@ -39,11 +37,11 @@ pub enum WalError {
         "cannot {operation} {}: {source}; the state on disk is unknown until the node restarts", path.display()
     )]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
 
@@ -52,7 +50,7 @@ pub enum WalError {
     #[error("the log is closed after a failed write or sync; restart the node")]
     Poisoned,
 
-    /// The log is damaged where it must not be. Refuse to start.
+    /// Synced data of the log is damaged. Refuse to start.
     #[error(
         "{} is damaged at byte {offset}: {what}. This is corruption of synced data, not a torn tail. If other \
          nodes hold replicas, move the data directory aside: the node rejoins empty and catches up. Restore the \
@@ -60,11 +58,11 @@ pub enum WalError {
          writes", path.display()
     )]
     Corrupt {
-        /// The file.
+        /// The damaged file.
         path: PathBuf,
-        /// Where in it.
+        /// The offset of the damage in the file.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: String,
     },
 
@@ -73,31 +71,31 @@ pub enum WalError {
         "{} has format {found}, this version reads {supported}; start the version that wrote it", path.display()
     )]
     Version {
-        /// The file.
+        /// The file with that format.
         path: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: u32,
-        /// The format that is understood.
+        /// The format that this version reads.
         supported: u32,
     },
 
     /// The caller cannot apply a committed entry. Stop the process.
     #[error("shard {shard}: {source}")]
     Apply {
-        /// The number of its shard.
+        /// The shard of the entry.
         shard: u32,
-        /// Why.
+        /// The cause of the failure.
         source: ReplayError,
     },
 
     /// The caller's replay refused a record of an undamaged log. Refuse to start.
     #[error("{}, byte {offset}: the record cannot be replayed: {source}", path.display())]
     Replay {
-        /// The file.
+        /// The segment file of the record.
         path: PathBuf,
-        /// Where the record's block begins in it.
+        /// The offset of the record's block in the file.
         offset: u64,
-        /// What the caller said.
+        /// The caller's error.
         source: ReplayError,
     },
 }
@@ -121,7 +119,7 @@ impl WalError {
     }
 }
 
-/// Whether the error says that the disk, or what this user may have of it, is full.
+/// Whether the error means that the disk or the user's quota is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

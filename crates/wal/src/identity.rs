@@ -1,4 +1,4 @@
-//! Who this node is, across restarts.
+//! The identity of this node, which persists across restarts.
 
 use std::fmt;
 use std::io;
@@ -11,41 +11,41 @@ use crate::data_dir::DataDirError;
 use crate::kept::{keep_room, replace};
 use crate::{Disk, DiskFile};
 
-/// What a node must know before it speaks.
+/// The ids and counters that a node needs before it contacts other nodes.
 ///
 /// # Layout
 /// The file `identity` is text, so that an operator can read it. Its lines, in this order:
 ///
 /// ```text
-/// piccolo-node 1                                   the format version of the data folder
+/// piccolo-node 1                                   the format version of the data directory
 /// node 00abcdef01234567
 /// run 0123456789abcdef0123456789abcdef01234567
 /// incarnation 3
 /// cluster 89abcdef01234567                         or "none"
-/// lineage 0123456789abcdef 0123456789abcdef 3      the mark, the last that was noted, and with which incarnation
+/// lineage 0123456789abcdef 0123456789abcdef 3      the mark, the last mark in the cluster map, and its incarnation
 /// crc32c 1a2b3c4d                                  of the lines above
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// The node.
+    /// The id of the node.
     pub node: NodeId,
-    /// Its run, as `INFO` tells it.
+    /// The run id that `INFO` reports.
     pub run: RunId,
-    /// How often it has started.
+    /// The node's start count.
     pub incarnation: Incarnation,
-    /// The cluster it belongs to, once it does.
+    /// The node's cluster, once it has one.
     pub cluster: Option<ClusterId>,
-    /// From which state of the folder it has started.
+    /// Identifies the state of the data directory from which the node has started.
     pub lineage: Lineage,
 }
 
 const FILE: &str = "identity";
 const FORMAT: u32 = 1;
-/// More than any identity takes.
+/// An upper bound on the size of the file.
 const SIZE_MAX: usize = 4096;
 
 impl Identity {
-    /// Reads the identity in a data folder; `None` if it has none.
+    /// Reads the identity in a data directory; `None` if it has none.
     ///
     /// # Errors
     /// [`DataDirError::Damaged`], [`DataDirError::Version`], [`DataDirError::Io`].
@@ -63,13 +63,13 @@ impl Identity {
         Identity::decode(&bytes[..count], &path).map(Some)
     }
 
-    /// Replaces the identity in a data folder, atomically and durably.
+    /// Replaces the identity in a data directory, atomically and durably.
     ///
     /// # Errors
-    /// [`DataDirError::Io`]: which of both is there is unknown until a restart.
+    /// [`DataDirError::Io`]: whether the old or the new identity is stored is unknown until a restart.
     pub fn store<D: Disk>(&self, disk: &D, data_dir: &Path) -> Result<(), DataDirError> {
         replace(disk, data_dir, FILE, self.encode().as_bytes())?;
-        // Each start writes it, on a full disk too. If somebody else has taken the room, this one has succeeded all the same.
+        // Each start writes the identity, also on a full disk, so reserve space for the next write. A failure to do so is harmless now.
         drop(keep_room(disk, data_dir, FILE));
         Ok(())
     }
@@ -115,7 +115,7 @@ impl Identity {
             let value = lines
                 .next()
                 .and_then(|line| line.strip_prefix(name)?.strip_prefix(' '));
-            // The checksum fits, so nothing happened to it.
+            // The checksum is right, so the file is not damaged.
             value.ok_or_else(|| {
                 damaged(&format!(
                     "another version of Piccolo wrote it, without the line \"{name}\""
@@ -245,7 +245,7 @@ mod tests {
             let dir = Path::new("node");
             let (old, new) = (identity(1, None), identity(2, Some(9)));
             old.store(&disk, dir).unwrap();
-            // The last step, which makes it durable, does not come about.
+            // The final sync fails.
             let fault = crate::testing::Fault {
                 operation: crate::testing::Operation::Sync,
                 after: seed % 2,

@@ -1,5 +1,4 @@
-//! Small files beside the log that are replaced as a whole: what a node must not forget before it has a
-//! log, and what it likes to remember.
+//! Small files beside the log that are replaced as a whole: state that a node needs before it has a log, and caches.
 
 use std::io;
 use std::path::Path;
@@ -9,11 +8,11 @@ use crate::data_dir::DataDirError;
 use crate::segment::{PAGE_BYTES, temporary};
 use crate::{Disk, DiskFile};
 
-/// A small file in a data folder whose content is opaque here.
+/// A small file in a data directory whose content is opaque here.
 ///
 /// # Layout
-/// Numbers are little-endian: magic `b"PICCOKPT"` (8 bytes), format version 1 (4), length of the content
-/// (8), the content, and a CRC-32C (4) of the file's name and of all that stands before.
+/// Numbers are little-endian: magic `b"PICCOKPT"` (8 bytes), format version 1 (4), length of the content (8), the content, and a CRC-32C
+/// (4) of the file's name and of all preceding bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeptFile {
     name: &'static str,
@@ -23,7 +22,7 @@ const MAGIC: [u8; 8] = *b"PICCOKPT";
 const VERSION: u32 = 1;
 const HEADER_BYTES: usize = 20;
 const CRC_BYTES: usize = 4;
-/// More than any content takes: a cluster map of a thousand shards is about a hundred KiB.
+/// An upper bound on the size of a file: a cluster map of a thousand shards is about a hundred KiB.
 const SIZE_MAX: u64 = 64 << 20;
 
 impl KeptFile {
@@ -31,11 +30,11 @@ impl KeptFile {
     pub const BARRED: KeptFile = KeptFile { name: "barred" };
     /// The recent events of the cluster. Other nodes have them too.
     pub const EVENTS: KeptFile = KeptFile { name: "events" };
-    /// What a node proposed or agreed to when its cluster was to be founded, until it is.
+    /// The bootstrap proposal that the node has made or accepted, until the cluster is bootstrapped.
     pub const FOUNDING: KeptFile = KeptFile { name: "founding" };
     /// Findings that keep a copy of the data from being replaced until the operator decides.
     pub const HOLDS: KeptFile = KeptFile { name: "holds" };
-    /// The cluster's map as it was last known: whom to ask after a restart. It can be done without.
+    /// The last known cluster map, which names the nodes to contact after a restart. A node can start without it.
     pub const MAP: KeptFile = KeptFile { name: "map" };
     /// See [`RedisLoad`](crate::RedisLoad).
     pub const REDIS_LOAD: KeptFile = KeptFile { name: "redis-load" };
@@ -45,7 +44,7 @@ impl KeptFile {
     /// Replaces the content, atomically and durably.
     ///
     /// # Errors
-    /// [`DataDirError::Io`]: which of both contents is there is unknown until a restart.
+    /// [`DataDirError::Io`]: whether the old or the new content is stored is unknown until a restart.
     pub fn store<D: Disk>(
         self,
         disk: &D,
@@ -122,7 +121,7 @@ impl KeptFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(DataDirError::io("remove", &path, error)),
         }
-        // Also when it is gone already: the removal before may not have been made durable.
+        // Sync even if the file was missing, because an earlier removal may not be durable yet.
         disk.sync_dir(data_dir)
             .map_err(|error| DataDirError::io("sync", data_dir, error))
     }
@@ -132,7 +131,7 @@ impl KeptFile {
     }
 }
 
-/// Replaces a file in a data folder, atomically and durably.
+/// Replaces a file in a data directory, atomically and durably.
 pub(crate) fn replace<D: Disk>(
     disk: &D,
     data_dir: &Path,
@@ -145,7 +144,7 @@ pub(crate) fn replace<D: Disk>(
         let temporary = &temporary;
         move |error| DataDirError::io(operation, temporary, error)
     };
-    // One that is there has its room on the disk already: see `keep_room`.
+    // An existing temporary file already has its disk space: see `keep_room`.
     let file = disk.open(&temporary).or_else(|_| disk.create(&temporary));
     let file = file.map_err(io("create"))?;
     file.write_at(bytes, 0).map_err(io("write"))?;
@@ -157,8 +156,8 @@ pub(crate) fn replace<D: Disk>(
         .map_err(|error| DataDirError::io("sync", data_dir, error))
 }
 
-/// Sets room aside in which [`replace`] can write a page for that file when the disk is full. Right after a replacement there is
-/// that of the file before.
+/// Reserves a page in which [`replace`] can write that file on a full disk. Directly after a replacement, the old file's space is free for
+/// it.
 pub(crate) fn keep_room<D: Disk>(disk: &D, data_dir: &Path, name: &str) -> io::Result<()> {
     let file = disk.create(&temporary(&data_dir.join(name)))?;
     file.write_at(&[b'\n'; PAGE_BYTES as usize], 0)

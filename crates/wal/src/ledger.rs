@@ -1,4 +1,4 @@
-//! Which segments are still needed, and what a new one must repeat.
+//! Tracks which segments are still needed, and which records a new segment must repeat.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -14,43 +14,43 @@ type Key = (ShardId, ReplicaId);
 /// 5 bytes and at most four other numbers of at most 10 each.
 const HEAD_BYTES_PER_REPLICA: u64 = 3 * (1 + 5 + 4 * 10);
 
-/// So much of the log may lie between two marks of a replica.
+/// The minimum distance in the log between two index marks of a replica.
 const MARK_BYTES: u64 = 256 << 10;
 
-/// A purge point that lets everything go.
+/// A purge point that releases all entries.
 const ALL: u64 = u64::MAX;
 
-/// Follows what is appended.
+/// An in-memory summary of the appended records.
 ///
-/// A segment may go when it is the oldest, each entry in it is replaced, or at or below a purge point, which is
-/// durable or [promised](Ledger::purge), and the first block of the next one, which repeats the rest of what it says, is
-/// durable.
+/// A segment may be removed when all of these hold:
+/// - It is the oldest.
+/// - Each of its entries is replaced, or at or below a purge point that is durable or [promised](Ledger::purge).
+/// - The first block of the next segment, which repeats its other records, is durable.
 #[derive(Default)]
 pub(crate) struct Ledger {
     replicas: BTreeMap<Key, Replica>,
-    /// Purge points that were appended, and not synced when last heard: (end of block, whose, index).
+    /// Purge points that are not known to be durable: the end of the block, the replica and the index.
     unsynced: VecDeque<(LogPosition, Key, u64)>,
-    /// Of entries that were replaced in older segments, the first, and what replaced them, if that was not synced when last
-    /// heard.
+    /// Replacements of entries in older segments that are not known to be durable.
     replaced: VecDeque<Replaced>,
     /// Durable purge points. Those of forgotten replicas stay until no segment holds their entries.
     purged: BTreeMap<Key, u64>,
     /// Oldest first; the last one is being written.
     segments: VecDeque<Contents>,
-    /// How many went.
+    /// The number of segments released so far.
     released: u64,
 }
 
 struct Replaced {
-    /// The end of the block that did it, and the number of its segment.
+    /// The end of the replacing block, and the number of its segment.
     end: LogPosition,
     segment: u64,
     key: Key,
-    /// The first of them.
+    /// The first replaced index.
     index: u64,
 }
 
-/// The latest of each kind that a new segment repeats.
+/// A replica's latest record of each kind that a new segment repeats.
 #[derive(Default)]
 struct Replica {
     hard_state: Option<Body<'static>>,
@@ -62,8 +62,8 @@ struct Contents {
     /// The end of the first block; none is written yet if `None`.
     first_block_end: Option<LogPosition>,
     highest: BTreeMap<Key, u64>,
-    /// Where entries stand: the index of one, and the block that it is in. Those behind it in the replica's log are
-    /// there or further on. Both ascend.
+    /// A sparse index: the log index of an entry, and the position of its block. Later entries of the replica are in that block or after
+    /// it. Both numbers ascend.
     marks: BTreeMap<Key, Vec<(u64, LogPosition)>>,
 }
 
@@ -79,7 +79,7 @@ impl Contents {
         }
     }
 
-    /// The last mark that is not behind that entry.
+    /// The position of the last mark at or before that entry.
     fn find(&self, key: Key, index: u64) -> Option<LogPosition> {
         let marks = self.marks.get(&key)?;
         let behind = marks.partition_point(|(marked, _)| *marked <= index);
@@ -88,7 +88,7 @@ impl Contents {
 }
 
 impl Ledger {
-    /// A new segment is being written from now on.
+    /// Starts tracking a new segment.
     pub(crate) fn turn(&mut self) {
         self.segments.push_back(Contents {
             first_block_end: None,
@@ -97,7 +97,7 @@ impl Ledger {
         });
     }
 
-    /// A block that ends there was appended to the newest segment.
+    /// Notes a block of the newest segment that ends at `end`.
     pub(crate) fn note_block(&mut self, end: LogPosition) {
         let newest = self
             .segments
@@ -106,7 +106,7 @@ impl Ledger {
         newest.first_block_end.get_or_insert(end);
     }
 
-    /// A record in a block that begins and ends there was appended to the newest segment.
+    /// Notes a record that was appended to the newest segment in `block`.
     pub(crate) fn note(&mut self, record: &Record<'_>, block: Range<LogPosition>) {
         let end = block.end;
         let key = (record.shard, record.replica);
@@ -152,7 +152,7 @@ impl Ledger {
         }
     }
 
-    /// A block that ends there voids the entries from `index` on. Those in older segments count no more once it is durable.
+    /// Notes that the block ending at `end` voids the entries from `index` on. Once it is durable, they no longer pin older segments.
     fn replace(&mut self, key: Key, index: u64, end: LogPosition) {
         let older = self.segments.len() - 1;
         let mut older = self.segments.range(..older);
@@ -166,7 +166,7 @@ impl Ledger {
         }
     }
 
-    /// All below `upto` is durable.
+    /// Notes that the log below `upto` is durable.
     pub(crate) fn synced(&mut self, upto: LogPosition) {
         while let Some(replaced) = self.replaced.pop_front_if(|replaced| replaced.end <= upto) {
             let older = replaced.segment.saturating_sub(self.released) as usize;
@@ -186,16 +186,16 @@ impl Ledger {
         }
     }
 
-    /// A replica's entries up to there are not needed, whatever the log says.
+    /// Releases a replica's entries up to `index`, without waiting for a purge record.
     pub(crate) fn purge(&mut self, key: Key, index: u64) {
-        // Of one that was forgotten nothing is needed anyway.
+        // A forgotten replica needs no entries anyway.
         if self.replicas.contains_key(&key) {
             let purged = self.purged.entry(key).or_default();
             *purged = index.max(*purged);
         }
     }
 
-    /// Encodes what the first block of a new segment repeats.
+    /// Encodes the records that the first block of a new segment repeats.
     pub(crate) fn head(&self, out: &mut Vec<u8>) {
         for (&(shard, replica), latest) in &self.replicas {
             let purge = latest.purge.map(|index| Body::Purge { index });
@@ -213,12 +213,12 @@ impl Ledger {
         }
     }
 
-    /// A bound of what [`Ledger::head`] appends.
+    /// An upper bound on the bytes that [`Ledger::head`] appends.
     pub(crate) fn head_bytes(&self) -> u64 {
         self.replicas.len() as u64 * HEAD_BYTES_PER_REPLICA
     }
 
-    /// Lets the oldest segment go if it may.
+    /// Releases the oldest segment if it is no longer needed. Returns whether it did.
     pub(crate) fn release_oldest(&mut self, synced: LogPosition) -> bool {
         let (Some(oldest), Some(next)) = (self.segments.front(), self.segments.get(1)) else {
             return false;
@@ -245,28 +245,27 @@ impl Ledger {
         true
     }
 
-    /// Where to begin to read for an entry, as the number of the segment from the oldest on, and the block.
+    /// The position from which to search for an entry: the number of the segment, counted from the oldest, and the block.
     pub(crate) fn find(&self, key: Key, index: u64) -> Option<(usize, LogPosition)> {
         let mut segments = self.segments.iter().enumerate().rev();
-        // The newest counts: what it has from an index on replaces all that came before.
+        // The newest segment wins, because its entries from an index on replace all earlier ones.
         segments.find_map(|(number, contents)| Some((number, contents.find(key, index)?)))
     }
 
-    /// Whether the last snapshot that was noted of a replica has that entry.
+    /// Whether the replica's last recorded snapshot covers that entry.
     pub(crate) fn has_snapshot(&self, key: Key, entry: u64) -> bool {
         let replica = self.replicas.get(&key);
         let snapshot = replica.and_then(|replica| replica.snapshot);
         matches!(snapshot, Some(Body::Snapshot { index, .. }) if index >= entry)
     }
 
-    /// Whose entries keep the oldest segment, and the highest index of them. Purge points count here
-    /// before they are durable.
+    /// A replica whose entries pin the oldest segment, and its highest index there. Purge points count here before they are durable.
     pub(crate) fn pinned(&self) -> Option<(ShardId, ReplicaId, u64)> {
         let (&(shard, replica), &index) = self.pins().next()?;
         Some((shard, replica, index))
     }
 
-    /// All of those, each with the last entry that it needs no more.
+    /// All replicas that pin the oldest segment, each with its purge point.
     pub(crate) fn pinning(&self) -> BTreeMap<Key, u64> {
         let pins = self.pins();
         pins.map(|(&key, _)| (key, self.purged_upto(key))).collect()

@@ -1,31 +1,30 @@
-//! What a node keeps on disk: the log of all its shards, their snapshots, its identity.
+//! The persistent state of a node: the log of all its shards, their snapshots, its identity.
 //!
 //! # The log
-//! One ordered stream of [`Record`]s per node ([`Wal`]). Order matters across shards and kinds
-//! alike: a vote that overtakes an entry loses data. A group commit is one block, one write and one
-//! sync; blocks stand in segments, files of a fixed size whose space is reserved ahead of use, so
-//! that an append allocates nothing on the disk and a full disk is known before it hurts.
+//! One ordered stream of [`Record`]s per node ([`Wal`]). Order matters across shards and kinds alike: a vote that overtakes an entry loses
+//! data. A group commit is one block, one write and one sync; blocks are stored in segments, files of a fixed size whose space is reserved
+//! ahead of use, so that an append allocates nothing on the disk and a full disk is detected before an append fails.
 //!
-//! What holds at all times:
-//! - A block is believed only if its checksum, its position and its place after the block before
-//!   it are right; the checksum is seeded with the segment's sequence number.
-//! - Every block says up to where the log was durable when it was written. So recovery can tell a
-//!   torn tail, which is cut, from rot, which stops the node: see [`Wal::open`].
-//! - The first block of each segment repeats the latest hard state, snapshot marker and purge point
-//!   of every replica, so that older segments can go.
-//! - After a failed write or sync nothing is tried again.
+//! Invariants:
+//! - A block is valid only if its checksum, its position and its link to the previous block are right; the checksum is seeded with the
+//!   segment's sequence number.
+//! - Every block records up to where the log was durable when it was written. So recovery can distinguish a torn tail, which is truncated,
+//!   from corruption, which stops the node: see [`Wal::open`].
+//! - The first block of each segment repeats the latest hard state, snapshot marker and purge point of every replica, so that older
+//!   segments can be removed.
+//! - After a failed write or sync the log is poisoned: nothing is retried.
 //!
 //! Entries can be read back ([`Wal::entries`]) until they are purged, on any thread and while the log is written.
 //!
-//! It leaves out: Raft, when to sync, when to take a snapshot, what a payload means.
+//! The crate contains no Raft logic and no sync or snapshot policy, and payloads are opaque to it.
 //!
-//! # A life of an append
-//! 1. A core encodes its records ([`Records`]), outside any lock.
-//! 2. [`Wal::append`] writes them as one block; in `always` mode [`Wal::sync`] follows, in the other
-//!    modes another thread runs a [`SyncJob`] now and then and tells [`Wal::synced`].
-//! 3. When nothing has been pending for a while, [`Wal::mark_synced`] notes on disk that all is durable.
-//! 4. When a segment is full, the spare is next; [`Wal::upkeep`] makes another on some other thread
-//!    and disposes of segments that nobody needs.
+//! # The life of an append
+//! 1. A worker thread encodes its records ([`Records`]), outside any lock.
+//! 2. [`Wal::append`] writes them as one block; in `always` mode [`Wal::sync`] follows, in the other modes another thread runs a
+//!    [`SyncJob`] periodically and reports to [`Wal::synced`].
+//! 3. When nothing has been pending for a while, [`Wal::mark_synced`] notes on disk that the whole log is durable.
+//! 4. When a segment is full, the log switches to the spare segment; [`Wal::upkeep`] creates the next spare on another thread and removes
+//!    unneeded segments.
 
 mod block;
 mod data_dir;

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use crate::{Disk, DiskFile, RealDisk};
 
-/// See the module. It cannot create or rename a file.
+/// A [`Disk`] that reads real files and ignores writes and removals. It cannot create or rename a file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReadOnlyDisk;
 

@@ -1,45 +1,43 @@
-//! Records: what the log holds, one fact about one replica each.
+//! The records of the log. Each concerns one replica.
 
 use base::varint::{VarintError, put, take, take_bytes};
 use base::{ReplicaId, ShardId};
 
 use crate::records::Run;
 
-/// One fact about one replica. Borrowed from the bytes it was decoded from, or from its owner
-/// while it is encoded.
+/// A record about one replica. Borrowed from the bytes it was decoded from, or from its owner while it is encoded.
 ///
 /// # Layout
-/// One byte of kind, then the fields in the order of their declaration, each number as a LEB128
-/// varint (least significant 7 bits first, at most 10 bytes); an entry's payload is its length as
-/// a varint and its bytes. Kinds: 1 entry, 2 hard state, 3 snapshot, 4 truncate, 5 purge, 6 forget.
+/// One byte of kind, then the fields in the order of their declaration, each number as a LEB128 varint (least significant 7 bits first, at
+/// most 10 bytes); an entry's payload is its length as a varint and its bytes. Kinds: 1 entry, 2 hard state, 3 snapshot, 4 truncate, 5
+/// purge, 6 forget.
 ///
-/// Kinds from [`Record::OPTIONAL_KINDS`] on are of later minor versions of the log: their body is a length,
-/// as a varint, and so many bytes. Whoever does not know such a kind passes over it, so a version that must
-/// be understood takes a kind below, and another major version.
+/// Kinds from [`Record::OPTIONAL_KINDS`] on are of later minor versions of the log: their body is a length, as a varint, and that many
+/// bytes. A reader skips such a kind if it does not know it. So a new record that must be understood needs a lower kind and a new major
+/// version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    /// The shard.
+    /// The shard of the replica.
     pub shard: ShardId,
-    /// The replica of it that lives on this node.
+    /// The shard's replica on this node.
     pub replica: ReplicaId,
-    /// The fact.
+    /// The content of the record.
     pub body: Body<'a>,
 }
 
-/// What a [`Record`] says about its replica.
+/// The content of a [`Record`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body<'a> {
-    /// An entry of the Raft log. One with an index at or below the last voids the entries from
-    /// that index on first.
+    /// An entry of the Raft log. If its index is at or below the last one, it replaces all entries from that index on.
     Entry {
         /// The term it was proposed in.
         term: u64,
-        /// Its place in the replica's log.
+        /// Its index in the replica's log.
         index: u64,
         /// Opaque to the log.
         payload: &'a [u8],
     },
-    /// What Raft must remember; the last one counts.
+    /// Raft's persistent state; the last record counts.
     HardState {
         /// The current term.
         term: u64,
@@ -62,22 +60,21 @@ pub enum Body<'a> {
     },
     /// Entries at and below this index are no longer needed; the highest one counts.
     Purge {
-        /// The last index that may go.
+        /// The last index that may be removed.
         index: u64,
     },
-    /// The replica was removed from this node: nothing said about it before counts. Its id is
-    /// never used again.
+    /// The replica was removed from this node, so all its earlier records are void. Its id is never used again.
     Forget,
-    /// Something that a later minor version adds and that has no effect here.
+    /// A record of a later minor version, which has no effect here.
     Other {
-        /// From [`Record::OPTIONAL_KINDS`] on.
+        /// The record kind, at least [`Record::OPTIONAL_KINDS`].
         kind: u8,
-        /// As that version knows it.
+        /// The undecoded body.
         bytes: &'a [u8],
     },
 }
 
-/// Bytes that are no record.
+/// Why a record cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
     /// The bytes end inside a record.
@@ -98,11 +95,11 @@ const TRUNCATE: u8 = 4;
 const PURGE: u8 = 5;
 const FORGET: u8 = 6;
 
-/// More than some records without a payload take.
+/// Enough space for a few records without a payload.
 const SMALL_BYTES: usize = 256;
 
 impl<'a> Record<'a> {
-    /// The least kind that may be passed over by whoever does not know it.
+    /// The lowest kind that a reader may skip if it does not know it.
     pub const OPTIONAL_KINDS: u8 = 64;
 
     /// Appends the record to `out`.
@@ -111,7 +108,7 @@ impl<'a> Record<'a> {
             Body::Entry { payload, .. } => payload,
             _ => &[],
         };
-        // With room for the records that follow: a large entry is not to be moved for those.
+        // The extra capacity keeps the following records from causing a reallocation that copies a large entry.
         out.reserve(payload.len() + SMALL_BYTES);
         self.encode_head(out);
         out.extend_from_slice(payload);
@@ -161,7 +158,7 @@ impl<'a> Record<'a> {
     /// Takes one record off the front of `bytes`.
     ///
     /// # Errors
-    /// [`RecordError`] when the front is no record; `bytes` is then left somewhere inside it.
+    /// [`RecordError`] when the front is not a valid record; `bytes` is then left somewhere inside it.
     pub fn decode(bytes: &mut &'a [u8]) -> Result<Record<'a>, RecordError> {
         Record::decode_with(bytes, take_bytes)
     }

@@ -1,4 +1,4 @@
-//! Encoded records on their way to the log.
+//! A buffer of encoded records that are to be appended to the log.
 
 use std::ops::Range;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{Body, Record};
 
-/// A payload of this size is written from where it is. A smaller one is cheaper to copy than to write separately.
+/// A payload of at least this size is written without a copy. A smaller one is cheaper to copy than to write separately.
 const SHARED_BYTES: usize = 128 << 10;
 
 /// A sequence of encoded records that shares large payloads with their owners instead of copying them.
@@ -19,7 +19,7 @@ pub struct Records {
     shared_bytes: usize,
 }
 
-/// Whole records. Unless `payload` is empty, it is that of the last one, and `front` ends before it.
+/// A slice of whole records. If `payload` is not empty, it is the payload of the last record, and `front` ends before it.
 #[derive(Clone, Copy)]
 pub(crate) struct Run<'a> {
     pub(crate) front: &'a [u8],

@@ -1,4 +1,4 @@
-//! Reading the log at start, and what to make of damage; see [`crate::Wal::open`] for the rule.
+//! Reads the log at startup and handles damage; see [`crate::Wal::open`] for the rule.
 
 use std::collections::VecDeque;
 use std::io;
@@ -12,12 +12,12 @@ use crate::segment::{self, Segment, SegmentHeader};
 use crate::wal::LogPosition;
 use crate::{Disk, DiskFile, Record, ReplayError, WalError};
 
-/// What is read at once.
+/// The size of one read.
 const READ_BYTES: usize = 1 << 20;
-/// How often the progress is told.
+/// The bytes between two progress reports.
 const PROGRESS_BYTES: u64 = 32 << 20;
 
-/// How far the replay has come.
+/// The progress of the replay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
     /// Bytes of segments read.
@@ -28,7 +28,7 @@ pub struct Progress {
     pub records: u64,
 }
 
-/// What [`crate::Wal::open`] found.
+/// The result of [`crate::Wal::open`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovery {
     /// Records handed to the replay.
@@ -37,24 +37,22 @@ pub struct Recovery {
     pub bytes: u64,
     /// Segments read.
     pub segments: u64,
-    /// The tail that was cut, if there was one. In a recycled segment a tail of which not even the
-    /// beginning of a block can be seen among older bytes is cut without being noticed.
+    /// The tail that was truncated, if any. In a recycled segment, a torn tail without a recognizable block header is not reported.
     pub torn: Option<TornTail>,
 }
 
-/// The end of a log that a power cut or a crash left unfinished. Nothing in it was ever said to be
-/// durable.
+/// The unfinished end of a log after a power cut or a crash. None of it was ever reported as durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment.
     pub file: PathBuf,
     /// Where in it the first unfinished block begins.
     pub offset: u64,
-    /// How many bytes were given up, in this segment and in later ones.
+    /// How many bytes were discarded, in this segment and in later ones.
     pub lost_bytes: u64,
 }
 
-/// A log that was read, cut where it had to be, and made durable.
+/// A log that was read, truncated if necessary, and made durable.
 pub(crate) struct Found<D: Disk> {
     pub(crate) older: VecDeque<SegmentHeader>,
     pub(crate) current: Segment<D>,
@@ -89,7 +87,7 @@ pub(crate) fn recover<D: Disk>(
         previous: None,
         synced_upto: LogPosition(0),
     };
-    // The log goes on into the next segment only if the first block there says so.
+    // The log continues in the next segment only if that segment's first block links to the last block.
     let mut last = 0;
     let mut offset = reader.replay_segment(&segments[0], ledger)?;
     if offset == segment::HEADER_BYTES && segments[0].header.sequence > 1 {
@@ -134,7 +132,7 @@ pub(crate) fn recover<D: Disk>(
             .map_err(|e| WalError::io("sync", dir, e))?;
     }
     if torn.is_some() {
-        // What is left of a torn block must not be found again behind the blocks to come.
+        // The remains of a torn block must not be found again after the blocks that will be written here.
         segments[last].zero(offset, segments[last].header.capacity)?;
     }
     for segment in &segments[..=last] {
@@ -209,9 +207,8 @@ fn open_segments<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Segment<D>>, WalEr
     Ok(segments)
 }
 
-/// Makes a part of a file durable that can be read, whatever became of it on the disk: a process that was
-/// killed leaves writes behind that a power cut can still undo, and after a failed sync the kernel
-/// may hold pages as clean that never reached the disk. So they are written again.
+/// Rewrites and syncs a readable part of a file. A killed process leaves writes behind that a power cut can still undo, and after a failed
+/// sync the kernel may hold pages as clean that never reached the disk.
 fn make_durable<D: Disk>(segment: &Segment<D>, from: u64, to: u64) -> Result<(), WalError> {
     let mut buffer = vec![0; (to - from).min(READ_BYTES as u64) as usize];
     let mut offset = from;
@@ -248,7 +245,7 @@ impl<'a, D: Disk> Window<'a, D> {
         }
     }
 
-    /// The bytes at that place, fewer only at the end of the file.
+    /// The bytes at that offset, fewer only at the end of the file.
     fn get(&mut self, offset: u64, length: usize) -> Result<&[u8], WalError> {
         let missing =
             offset < self.start || offset + length as u64 > self.start + self.length as u64;
@@ -272,7 +269,7 @@ impl<'a, D: Disk> Window<'a, D> {
         Ok(&self.buffer[from.min(self.length)..(from + length).min(self.length)])
     }
 
-    /// The block at that place with its header, if it is intact.
+    /// The block at that offset with its header, if it is intact.
     pub(crate) fn block(&mut self, offset: u64) -> Result<Option<(BlockHeader, &[u8])>, WalError> {
         let (seed, capacity) = (self.segment.seed, self.segment.header.capacity);
         let position = self.segment.position(offset);
@@ -299,12 +296,12 @@ struct Reader<'a> {
     bytes: u64,
     /// The end of the last block; unknown before the first one.
     previous: Option<LogPosition>,
-    /// The highest that a block said.
+    /// The highest durable position that a block has recorded.
     synced_upto: LogPosition,
 }
 
 impl Reader<'_> {
-    /// Replays the blocks of a segment that continue the log; the offset at which they end.
+    /// Replays the blocks of a segment that continue the log. Returns the offset at which they end.
     fn replay_segment<D: Disk>(
         &mut self,
         segment: &Segment<D>,
@@ -379,12 +376,11 @@ impl Reader<'_> {
     }
 }
 
-/// Looks at all that follows the end of the log, in the first of these segments from `offset` on
-/// and in all of the later ones. How many bytes of a torn tail there are; `None` for a clean end.
+/// Scans all bytes after the end of the log: the first of these segments from `offset` on, and all later ones. Returns the size of the
+/// torn tail; `None` for a clean end.
 ///
 /// # Errors
-/// [`WalError::Corrupt`] if the watermark or an intact block says that the log was durable beyond
-/// its end.
+/// [`WalError::Corrupt`] if the watermark or an intact block shows that the log was durable beyond its end.
 fn judge<D: Disk>(
     segments: &[Segment<D>],
     offset: u64,
@@ -418,7 +414,7 @@ fn judge<D: Disk>(
         let next = (last.path).with_file_name(segment::file_name(last.header.sequence + 1));
         return Err(WalError::corrupt(&next, 0, "the file is missing"));
     }
-    // Without a trace of what was there, its segment can still be told.
+    // Even if no trace of the lost data remains, the durable position identifies its segment.
     let holds = |segment: &Segment<D>| durable <= segment.header.end();
     let (segment, from) = place.unwrap_or_else(|| match segments.iter().position(holds) {
         None | Some(0) => (&segments[0], offset),
@@ -429,12 +425,11 @@ fn judge<D: Disk>(
     Err(WalError::corrupt(&segment.path, from, what))
 }
 
-/// What the unused part of a segment holds.
+/// The result of scanning the unused part of a segment.
 struct Survey {
-    /// The highest position beyond the end of the log that an intact block calls durable; that end
-    /// if none does.
+    /// The highest durable position that an intact block records, or the end of the log if that is higher.
     durable: LogPosition,
-    /// Where the last sign of writing ends, if there is one.
+    /// The end of the last trace of a write, if there is one.
     reach: Option<u64>,
 }
 
@@ -486,7 +481,7 @@ impl Survey {
     }
 }
 
-/// The place of the last byte that is not zero.
+/// The offset of the last byte that is not zero.
 fn last_written(bytes: &[u8]) -> Option<usize> {
     const STEP: usize = 4096;
     for (number, step) in bytes.chunks(STEP).enumerate().rev() {

@@ -1,4 +1,4 @@
-//! How far a node has come with the data files of a Redis that it found when it was new (ADR 63).
+//! The progress of loading the Redis data files that a new node has found in its directory (ADR 63).
 
 use std::ffi::OsStr;
 use std::io::ErrorKind;
@@ -11,12 +11,12 @@ use crate::{Disk, KeptFile};
 /// The content of [`KeptFile::REDIS_LOAD`]: `found`, `begun` or `over`, and after the last a null byte before each path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RedisLoad {
-    /// Nothing is written yet.
+    /// The files were found, and nothing is loaded yet.
     Found,
-    /// A part may be loaded.
+    /// The load has begun, and may be incomplete.
     Begun,
-    /// With Redis's files, if the node has loaded one of them. This is stored, and the file not deleted, so that a copy of the
-    /// directory that is brought up to date cannot keep an earlier state.
+    /// The load has ended. Holds the paths of Redis's files, if the node has loaded one of them. This state is stored instead of deleting
+    /// the file, so that an incrementally updated copy of the directory cannot keep an earlier state.
     Over(Vec<PathBuf>),
 }
 
@@ -37,6 +37,8 @@ impl RedisLoad {
         }))
     }
 
+    /// Stores this state durably.
+    ///
     /// # Errors
     /// Those of [`KeptFile::store`].
     pub fn store(&self, disk: &impl Disk, data_dir: &Path) -> Result<(), DataDirError> {

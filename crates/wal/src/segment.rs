@@ -8,8 +8,8 @@ use crate::error::is_full;
 use crate::wal::LogPosition;
 use crate::{Disk, DiskFile, WalError};
 
-/// The fixed part of a segment file. Blocks follow from [`HEADER_BYTES`] on without a gap; where
-/// they end, a fresh segment holds zeros and a recycled one whatever its former life left.
+/// The fixed part of a segment file. Blocks follow from [`HEADER_BYTES`] on without a gap; where they end, a fresh segment holds zeros and
+/// a recycled one data from its earlier use.
 ///
 /// # Layout
 /// Numbers are little-endian. The file is `log-<sequence, 10 digits or more>.seg`.
@@ -24,12 +24,12 @@ use crate::{Disk, DiskFile, WalError};
 /// | 24 | 8 | capacity: the size of the file |
 /// | 32 | 8 | start: the log position of the file's first byte |
 /// | 40 | 4 | CRC-32C of the above |
-/// | 4096 | 12 | watermark 0: a log position below which all was durable when it was written (8 bytes), and a CRC-32C of it seeded with that of the sequence number (4) |
+/// | 4096 | 12 | watermark 0: a log position below which the log was durable when it was written (8 bytes), and a CRC-32C of it seeded with that of the sequence number (4) |
 /// | 8192 | 12 | watermark 1 |
 ///
-/// The rest is zeros. Header, watermarks and blocks have pages of their own, so that no write which a
-/// power cut tears can touch another. The watermarks are written in turn, never both between two
-/// syncs: so one of them is always intact. The last one lies in a later segment, whose loss it reveals.
+/// The rest is zeros. Header, watermarks and blocks have pages of their own, so that no write which a power cut tears can touch another.
+/// The watermarks are written alternately, never both between two syncs: so one of them is always intact. A segment's last watermark
+/// points into a later segment, whose loss it reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SegmentHeader {
     pub(crate) recycled: bool,
@@ -45,10 +45,10 @@ const MAGIC: [u8; 8] = *b"PICCOLOG";
 const VERSION: (u16, u16) = (1, 0);
 const FIELD_BYTES: usize = 44;
 
-/// What is written at once when a file is filled with zeros. Linux caches a file in pieces as large as they were written, and
-/// each later write and sync goes through all of the piece that it touches.
+/// The size of one write when a file is filled with zeros. Linux caches a file in pieces as large as they were written, and each later
+/// write and sync processes the whole piece that it touches.
 const FILL_BYTES: usize = 64 << 10;
-/// How much of a fill may be on its way to the disk at once: a sync of the log meanwhile waits behind it.
+/// The most unsynced bytes while a file is filled with zeros, because a concurrent sync of the log waits behind them.
 const FILL_SYNC_BYTES: u64 = 4 << 20;
 
 impl SegmentHeader {
@@ -132,15 +132,15 @@ pub(crate) struct Segment<D: Disk> {
     pub(crate) space: Space,
     /// See [`seed`].
     pub(crate) seed: u32,
-    /// `None` for one that is not intact.
+    /// The two watermarks; `None` for a damaged one.
     watermarks: [Option<LogPosition>; 2],
 }
 
 impl<D: Disk> Segment<D> {
-    /// Makes a segment of zeros. It is durable under its name when this returns.
+    /// Creates a segment of zeros. It is durable under its name when this returns.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`], after which it is as if nothing was tried; [`WalError::Io`].
+    /// [`WalError::NoSpace`], which leaves no file behind; [`WalError::Io`].
     pub(crate) fn create(
         disk: &D,
         dir: &Path,
@@ -157,8 +157,7 @@ impl<D: Disk> Segment<D> {
         let (file, space) = match file {
             Ok(file) => file,
             Err(error) => {
-                // Whatever it held of the disk's space goes back; if this fails as well, the next
-                // opening removes it.
+                // This frees the file's space. If it fails as well, the next opening removes the file.
                 disk.remove(&temporary).ok();
                 return Err(error);
             }
@@ -168,7 +167,7 @@ impl<D: Disk> Segment<D> {
         Ok(Segment::blank(path, header, file, space))
     }
 
-    /// Gives the file `parked`, of which nothing is needed any more, a new life.
+    /// Reuses the file `parked` of a retired segment for a new segment.
     ///
     /// # Errors
     /// [`WalError::Io`].
@@ -282,7 +281,7 @@ impl<D: Disk> Segment<D> {
         Ok(())
     }
 
-    /// The log position of a place in the file.
+    /// The log position of an offset in the file.
     pub(crate) fn position(&self, offset: u64) -> LogPosition {
         LogPosition(self.header.start.0 + offset)
     }
@@ -353,7 +352,7 @@ fn fill<D: Disk>(
     Ok((file, space))
 }
 
-/// The error of a step in making a file of that size.
+/// Classifies an error in creating a file of that size.
 pub(crate) fn refused(
     operation: &'static str,
     path: &Path,
@@ -361,7 +360,7 @@ pub(crate) fn refused(
     source: std::io::Error,
 ) -> WalError {
     if is_full(&source) {
-        WalError::NoRoom {
+        WalError::NoSpace {
             path: path.to_owned(),
             bytes,
             source,
@@ -373,14 +372,14 @@ pub(crate) fn refused(
 
 const TEMPORARY: &str = ".tmp";
 
-/// What a file is called until it is complete.
+/// The path of a file until it is complete.
 pub(crate) fn temporary(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY);
     name.into()
 }
 
-/// Whether a file of that name was never completed, or is of no more use.
+/// Whether a file of that name was never completed, or is no longer needed.
 pub(crate) fn is_temporary(name: &str) -> bool {
     name.ends_with(TEMPORARY)
 }
@@ -389,7 +388,7 @@ pub(crate) fn file_name(sequence: u64) -> String {
     format!("log-{sequence:010}.seg")
 }
 
-/// What a segment is called between two lives.
+/// The name of a retired segment's file while it waits for reuse.
 pub(crate) fn parked_name(sequence: u64) -> String {
     format!("parked-{sequence:010}{TEMPORARY}")
 }

@@ -23,12 +23,12 @@ pub use writer::{SealedSnapshot, SnapshotWriter};
 /// The directory beside that of the snapshots to which [`Snapshots::set_aside`] copies. Only an operator removes its files.
 pub const SET_ASIDE: &str = "set-aside";
 
-/// Which snapshot: whose, and up to where.
+/// Identifies a snapshot by its replica and its last entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SnapshotId {
-    /// The shard.
+    /// The shard of the replica.
     pub shard: ShardId,
-    /// The replica that took or got it.
+    /// The replica that created or received the snapshot.
     pub replica: ReplicaId,
     /// The term of the entry at `index`.
     pub term: u64,
@@ -41,49 +41,49 @@ pub struct SnapshotId {
 pub enum SnapshotError {
     /// The disk is full; the unfinished file is gone. Try again later.
     #[error("no space for the snapshot {}: {source}; free some space on that disk", path.display())]
-    NoRoom {
-        /// The file.
+    NoSpace {
+        /// The snapshot file.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
     /// An operation failed.
     #[error("cannot {operation} {}: {source}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// On which file or folder.
+        /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The system's error.
         source: io::Error,
     },
     /// The file is damaged.
     #[error("{} is damaged at byte {offset}: {what}. If other nodes hold replicas, move the data directory aside: the node rejoins empty and catches up. Restore the file from a backup only if there are no other replicas: an old copy can make them lose acknowledged writes", path.display())]
     Corrupt {
-        /// The file.
+        /// The damaged file.
         path: PathBuf,
-        /// Where in it.
+        /// The offset of the damage in the file.
         offset: u64,
-        /// What is wrong.
+        /// A description of the damage.
         what: &'static str,
     },
     /// The file is of a format that this version does not know.
     #[error("{} has format {found}, this version reads {supported}; start the version that wrote it", path.display())]
     Version {
-        /// The file.
+        /// The file with that format.
         path: PathBuf,
-        /// Its format.
+        /// The format of the file.
         found: u32,
-        /// The format that is understood.
+        /// The format that this version reads.
         supported: u32,
     },
 }
 
 impl SnapshotError {
-    /// [`SnapshotError::NoRoom`] or [`SnapshotError::Io`], by the cause.
+    /// [`SnapshotError::NoSpace`] or [`SnapshotError::Io`], by the cause.
     pub fn io(operation: &'static str, path: &Path, source: io::Error) -> SnapshotError {
         if is_full(&source) {
-            SnapshotError::NoRoom {
+            SnapshotError::NoSpace {
                 path: path.to_owned(),
                 source,
             }
@@ -116,12 +116,12 @@ impl SnapshotId {
         format!("snapshot-{}-{}-{term}-{index}.snap", shard.0, replica.0)
     }
 
-    /// What the checksum over all of this snapshot's bytes begins with; see [`SnapshotReader::checksum`].
+    /// The seed of the checksum over all of this snapshot's bytes; see [`SnapshotReader::checksum`].
     pub fn checksum_seed(&self) -> u32 {
         Header(*self).seed()
     }
 
-    /// `None` unless it is the name of a finished snapshot.
+    /// Parses the name of a finished snapshot; `None` for any other name.
     pub fn parse_file_name(name: &str) -> Option<SnapshotId> {
         let mut parts = name
             .strip_prefix("snapshot-")?
@@ -150,10 +150,9 @@ impl SnapshotId {
 /// | 8, 8, 8 | replica, term, index |
 /// | 4 | CRC-32C of the above: the seed of all checksums that follow |
 ///
-/// Then the chunks, of [`SnapshotReader::CHUNK_BYTES`] each but for a shorter last one, which is not
-/// empty: their bytes, and a CRC-32C of the number of the chunk (8 bytes) and of them. Then the list of
-/// [segments](SegmentRef), which only a snapshot with cold values has. Then the trailer:
-/// the length of all that was written (8 bytes), a CRC-32C of it (4) and one of this length and that checksum (4).
+/// Then the chunks, of [`SnapshotReader::CHUNK_BYTES`] each but for a shorter last one, which is not empty: their bytes, and a CRC-32C of
+/// the number of the chunk (8 bytes) and of them. Then the list of [segments](SegmentRef), which only a snapshot with cold values has.
+/// Then the trailer: the total length of the data (8 bytes), a CRC-32C of the data (4) and one of this length and that checksum (4).
 struct Header(SnapshotId);
 
 const MAGIC: [u8; 8] = *b"PICCOSNP";
@@ -191,7 +190,7 @@ fn chunk_crc(seed: u32, number: u64, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, &number.to_le_bytes()), bytes)
 }
 
-/// The folder of snapshots.
+/// The directory of snapshots.
 pub struct Snapshots<D: Disk> {
     disk: Arc<D>,
     dir: PathBuf,
@@ -199,7 +198,7 @@ pub struct Snapshots<D: Disk> {
 }
 
 impl<D: Disk> Snapshots<D> {
-    /// Opens the folder, which it makes if there is none, and removes unfinished files.
+    /// Opens the directory, creating it if necessary, and removes unfinished files.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -234,13 +233,12 @@ impl<D: Disk> Snapshots<D> {
     /// Starts a new file under a temporary name.
     ///
     /// # Errors
-    /// [`SnapshotError::NoRoom`], [`SnapshotError::Io`].
+    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
     pub fn create(&self, id: SnapshotId) -> Result<SnapshotWriter<D>, SnapshotError> {
         SnapshotWriter::create(&self.disk, &self.dir, id, &self.pins)
     }
 
-    /// Opens a finished one. Its header, trailer and size are checked here, each chunk when it is
-    /// read.
+    /// Opens a finished snapshot. Its header, trailer and size are checked here, each chunk when it is read.
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Version`], [`SnapshotError::Io`].
@@ -256,7 +254,7 @@ impl<D: Disk> Snapshots<D> {
         Ok(reader)
     }
 
-    /// Reads which segments the files of an earlier process name. Nothing else may use the folder meanwhile.
+    /// Pins the value segments that the snapshots of an earlier process refer to. Nothing else may use the directory meanwhile.
     ///
     /// # Errors
     /// Those of [`Snapshots::read`].
@@ -270,13 +268,13 @@ impl<D: Disk> Snapshots<D> {
         Ok(())
     }
 
-    /// The segments that must not be deleted: with their shard if a file names them, and without if only an open reader does.
-    /// It does no I/O.
+    /// The value segments that must not be deleted: with their shard if a snapshot file refers to them, and without if only an open reader
+    /// does. This call does no I/O.
     pub fn pinned_segments(&self) -> BTreeMap<u64, Option<ShardId>> {
         lock(&self.pins).all()
     }
 
-    /// The segments that an open reader names.
+    /// The value segments that an open reader refers to.
     pub fn segments_in_use(&self) -> std::collections::BTreeSet<u64> {
         let lists = Vec::from_iter(
             lock(&self.pins)
@@ -308,11 +306,11 @@ impl<D: Disk> Snapshots<D> {
         self.disk.sync_dir(to)
     }
 
-    /// Copies a finished one into [`SET_ASIDE`], and returns the path of the copy. Its segments are linked into the directory
-    /// of that name with the extension `values`.
+    /// Copies a finished snapshot into [`SET_ASIDE`], and returns the path of the copy. Its segments are linked into the directory of that
+    /// name with the extension `values`.
     ///
     /// # Errors
-    /// Those of reading and of writing one.
+    /// Those of reading and writing a snapshot.
     pub fn set_aside(&self, id: SnapshotId) -> Result<PathBuf, SnapshotError> {
         let dir = self.dir.with_file_name(SET_ASIDE);
         let mut reader = self.read(id)?;
@@ -330,7 +328,7 @@ impl<D: Disk> Snapshots<D> {
             Ok(())
         };
         if let Err(error) = copy() {
-            // The first error counts; if this fails as well, the next attempt removes it.
+            // The first error is returned. If the removal fails as well, the next attempt removes the file.
             writer.abandon().ok();
             return Err(error);
         }
@@ -370,7 +368,7 @@ impl<D: Disk> Snapshots<D> {
         })
     }
 
-    /// Removes one, if it is there.
+    /// Removes a snapshot, if it exists.
     ///
     /// # Errors
     /// [`SnapshotError::Io`].
@@ -397,7 +395,7 @@ impl<D: Disk> Snapshots<D> {
                 .remove(&path)
                 .map_err(|e| SnapshotError::io("remove", &path, e))?;
             if let Some((id, lists)) = pinned {
-                // A power cut must not bring it back without its segments.
+                // A power cut must not bring the snapshot back without its segments.
                 self.sync()?;
                 lock(&self.pins).remove_file(id, &lists);
             }

@@ -1,9 +1,8 @@
-//! Segments before their use and after it, made and disposed of on whatever thread has the time.
+//! Creates spare segments ahead of use, and removes or recycles retired ones, usually on a background thread.
 //!
-//! Invariants: the segment files in the folder have consecutive numbers at every moment, and after a
-//! crash at any moment: they are made at the upper end and go at the lower end, one by one, each
-//! step made durable before the next. A retired segment is first renamed to a temporary name, so that
-//! no file has a name that its header contradicts.
+//! Invariants: the segment files in the directory have consecutive numbers at every moment, and after a crash at any moment: they are created
+//! at the upper end and removed at the lower end, one by one, each step made durable before the next. A retired segment is first renamed
+//! to a temporary name, so that no file has a name that its header contradicts.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,31 +18,30 @@ use crate::segment::{
 use crate::wal::LogPosition;
 use crate::{Disk, WalError};
 
-/// So many files of retired segments may wait for reuse on any disk.
+/// The number of retired segment files that may wait for reuse (are *parked*) on any disk.
 const PARKED_MIN: usize = 2;
-/// With ample free space, a slowly growing log keeps no more than this in such files.
+/// With ample free space, a slowly growing log keeps no more than this in parked files.
 const SLOW_PARKED_BYTES: u64 = 2 << 20;
-/// More may wait while the free space is this many times their size.
+/// More files may be parked while the free space is this many times their size.
 const FREE_PER_PARKED: u64 = 8;
 /// With more than this in an average sync, writing zeros in advance costs more than it saves.
 const BULK_SYNC_BYTES: u64 = 128 << 10;
 /// The size of the first two segments of a log. Each later one doubles the log, up to the configured size.
 const FIRST_BYTES: u64 = 6 << 20;
-/// With free space for fewer segments than this, the log takes its space early and keeps it.
+/// With free space for fewer segments than this, the log reserves its space early and keeps it.
 const AMPLE_SEGMENTS: u64 = 16;
-/// Sizes of segments are multiples of it.
+/// Segment sizes are multiples of this.
 const SIZE_UNIT: u64 = 4096;
-/// Room for some blocks in the smallest segment.
+/// The smallest segment, with space for a few blocks.
 const SIZE_MIN: u64 = HEADER_BYTES + SIZE_UNIT;
 
-/// What the log and its [`Upkeep`] share.
+/// The supply of segments, which the log and its [`Upkeep`] share.
 pub(crate) struct Stock<D: Disk> {
     pub(crate) disk: Arc<D>,
     pub(crate) dir: PathBuf,
     pub(crate) segment_size: u64,
     poisoned: AtomicBool,
-    /// Held during each sync of the log: a file's write error is told to one sync only, so another
-    /// that ran at the same time would succeed and mean nothing.
+    /// Held during each sync of the log: the kernel reports a write error to one sync only, so a concurrent one would falsely succeed.
     sync: Mutex<()>,
     /// The syncs since a segment was last taken. For the segment that was in use at opening, many are assumed.
     syncs: AtomicU64,
@@ -53,9 +51,9 @@ pub(crate) struct Stock<D: Disk> {
     spare_bytes: AtomicU64,
     /// Whether one of the two newest segments may be smaller than `segment_size`.
     is_small: AtomicBool,
-    /// So much of the disk stays free when the log grows, and as much again as the log takes.
+    /// The disk space that must stay free when the log grows, in addition to the log's own size.
     left_free: AtomicU64,
-    /// Where the oldest segment begins that is needed.
+    /// The start of the oldest segment that is needed.
     oldest_start: AtomicU64,
     /// The segments before this one may hold erased data, so their files are not reused.
     first_clean: AtomicU64,
@@ -72,7 +70,7 @@ struct Shelf<D: Disk> {
     parked: Vec<PathBuf>,
 }
 
-/// What [`Stock::take`] gives.
+/// The result of [`Stock::take`].
 pub(crate) struct Taken<D: Disk> {
     /// The spare, if it was too small: it comes before `segment` in the log.
     pub(crate) skipped: Option<Segment<D>>,
@@ -80,7 +78,7 @@ pub(crate) struct Taken<D: Disk> {
 }
 
 impl<D: Disk> Stock<D> {
-    /// A stock whose next segment follows `last`, the newest that there is.
+    /// Creates a stock whose next segment follows `last`, the newest existing one.
     pub(crate) fn new(
         disk: Arc<D>,
         dir: PathBuf,
@@ -119,7 +117,7 @@ impl<D: Disk> Stock<D> {
         }
     }
 
-    /// The log begins there.
+    /// Sets the start of the oldest needed segment.
     pub(crate) fn begin_at(&self, oldest: LogPosition) {
         self.oldest_start.store(oldest.0, Ordering::Relaxed);
     }
@@ -128,8 +126,8 @@ impl<D: Disk> Stock<D> {
         self.left_free.store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether the disk seems to have room for a segment of that size and the next usual one. Who makes a segment right now is not
-    /// waited for: then it is told by what is left free alone.
+    /// Whether the disk seems to have space for a segment of that size and the next ordinary one. It does not wait for a thread that is
+    /// creating a segment; the log's own size is then left out of the reserve.
     pub(crate) fn fits(&self, bytes: u64) -> bool {
         let to_cut = match self.shelf.try_lock() {
             Ok(shelf) => self.to_cut(&shelf),
@@ -147,19 +145,21 @@ impl<D: Disk> Stock<D> {
         }
     }
 
-    /// What the log has beyond the segment in use and the next one.
+    /// The size of the log beyond the current and the next segment, which is the part that a snapshot can release.
     fn to_cut(&self, shelf: &Shelf<D>) -> u64 {
         let log_bytes = shelf.next_start.0 - self.oldest_start.load(Ordering::Relaxed);
         log_bytes.saturating_sub(shelf.current_bytes + self.least_size())
     }
 
-    /// Where the system does not tell, it will when a file is made.
+    /// The free disk space; unlimited if the system does not report it, in which case creating a file will fail instead.
     fn free_bytes(&self) -> u64 {
         self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX)
     }
 
+    /// Checks that the log is usable.
+    ///
     /// # Errors
-    /// [`WalError::Poisoned`], if the log is.
+    /// [`WalError::Poisoned`] after a failed write or sync.
     pub(crate) fn check(&self) -> Result<(), WalError> {
         if self.poisoned.load(Ordering::Acquire) {
             Err(WalError::Poisoned)
@@ -168,15 +168,15 @@ impl<D: Disk> Stock<D> {
         }
     }
 
-    /// Poisons the log if that went wrong, unless only the disk is full.
+    /// Poisons the log if `result` is an error other than a full disk.
     pub(crate) fn guard<T>(&self, result: Result<T, WalError>) -> Result<T, WalError> {
-        if matches!(&result, Err(error) if !matches!(error, WalError::NoRoom { .. })) {
+        if matches!(&result, Err(error) if !matches!(error, WalError::NoSpace { .. })) {
             self.poisoned.store(true, Ordering::Release);
         }
         result
     }
 
-    /// The right to sync, one at a time.
+    /// Takes the lock that serializes syncs.
     pub(crate) fn lock_sync(&self) -> Result<MutexGuard<'_, ()>, WalError> {
         let guard = lock(&self.sync);
         self.check()?;
@@ -203,10 +203,10 @@ impl<D: Disk> Stock<D> {
         free.saturating_sub(left_free)
     }
 
-    /// The next segment, of that capacity at least. Waits for an upkeep that makes one.
+    /// Returns the next segment, with at least that capacity. Waits for an upkeep that is creating one.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`], after which all is as before; any other poisons the log.
+    /// [`WalError::NoSpace`], which changes nothing; any other error poisons the log.
     pub(crate) fn take(&self, capacity: u64) -> Result<Taken<D>, WalError> {
         let mut shelf = lock(&self.shelf);
         self.check()?;
@@ -238,7 +238,7 @@ impl<D: Disk> Stock<D> {
         };
         let least = self.least_size();
         match self.make_of(size, shelf, capacity) {
-            Err(WalError::NoRoom { .. }) if least < size => self.make_of(least, shelf, capacity),
+            Err(WalError::NoSpace { .. }) if least < size => self.make_of(least, shelf, capacity),
             made => made,
         }
     }
@@ -265,7 +265,7 @@ impl<D: Disk> Stock<D> {
                 header.recycled = true;
                 Segment::recycle(&*self.disk, &self.dir, &parked, header)?
             }
-            // With a capacity, an append waits for it.
+            // A nonzero `capacity` means that an append is waiting, so the faster method is used.
             None if shelf.is_bulk || capacity > 0 => {
                 self.create(shelf, header, Space::Allocated)?
             }
@@ -290,8 +290,8 @@ impl<D: Disk> Stock<D> {
                 .check_room(shelf, header)
                 .and_then(|()| Segment::create(&*self.disk, &self.dir, header, space));
             match (created, shelf.parked.pop()) {
-                // What is kept for later use takes up room that is needed now.
-                (Err(WalError::NoRoom { .. }), Some(parked)) => self.remove(&parked, header)?,
+                // Parked files take space that is needed now.
+                (Err(WalError::NoSpace { .. }), Some(parked)) => self.remove(&parked, header)?,
                 (created, parked) => {
                     shelf.parked.extend(parked);
                     return created;
@@ -300,8 +300,8 @@ impl<D: Disk> Stock<D> {
         }
     }
 
-    /// A log that takes all the room can never be cut: that takes a snapshot, and the snapshot takes room. It may have grown by
-    /// what the log says. The segment in use and the next one do not count: with them alone there is nothing to cut.
+    /// Checks that a new segment leaves space for the next snapshot, without which the log could never be compacted. The snapshot may have
+    /// grown by the size of the log. The current and the next segment do not count, because no compaction would free them.
     fn check_room(&self, shelf: &Shelf<D>, header: SegmentHeader) -> Result<(), WalError> {
         let left_free = self.left_free.load(Ordering::Relaxed) + self.to_cut(shelf);
         let free = self.free_bytes();
@@ -314,7 +314,7 @@ impl<D: Disk> Stock<D> {
         Err(refused("create", &path, header.capacity, error))
     }
 
-    /// Removes the files that are kept for later use: somebody else needs the room now.
+    /// Removes all parked files, because their space is needed now.
     ///
     /// # Errors
     /// Those of [`Upkeep::run`].
@@ -357,15 +357,15 @@ impl<D: Disk> Stock<D> {
         segment.sequence < self.first_clean.load(Ordering::Acquire)
     }
 
-    /// How many files of retired segments may be kept. A snapshot retires many at once, and reusing them saves filling new ones
-    /// with zeros, which writes each byte of the log twice.
+    /// The most files that may be parked. A snapshot retires many segments at once, and reusing them saves filling new ones with zeros,
+    /// which writes each byte of the log twice.
     fn parked_limit(&self, shelf: &Shelf<D>) -> usize {
         let bytes = self.unreserved_bytes(shelf) / FREE_PER_PARKED;
         let limit = usize::try_from(bytes / self.segment_size).unwrap_or(usize::MAX);
         limit.max(PARKED_MIN)
     }
 
-    /// Removes all but `kept` of those files.
+    /// Removes all but `kept` parked files.
     fn unpark(&self, shelf: &mut Shelf<D>, kept: usize) -> Result<(), WalError> {
         while shelf.parked.len() > kept
             && let Some(parked) = shelf.parked.pop()
@@ -376,7 +376,7 @@ impl<D: Disk> Stock<D> {
         Ok(())
     }
 
-    /// Nothing in this segment, the oldest, is needed any more.
+    /// Queues the oldest segment, which is no longer needed, for removal or reuse.
     pub(crate) fn retire(&self, segment: SegmentHeader) {
         self.begin_at(segment.end());
         lock(&self.retired).push_back(segment);
@@ -393,7 +393,7 @@ impl<D: Disk> Stock<D> {
         // Files that were not needed between two compactions are left over from a burst.
         let has_compacted = !lock(&self.retired).is_empty();
         self.unpark(&mut shelf, if has_compacted { PARKED_MIN } else { limit })?;
-        // The lock of the retired is not held over an operation: the log takes it while it appends.
+        // The `retired` lock is not held during I/O, because the log takes it while it appends.
         loop {
             let Some(oldest) = lock(&self.retired).front().copied() else {
                 break;
@@ -440,18 +440,17 @@ impl<D: Disk> Stock<D> {
     }
 }
 
-/// Work on segments that needs no hold of the [`crate::Wal`]; see [`crate::Wal::upkeep`].
+/// Work on segments that runs without locking the [`crate::Wal`]; see [`crate::Wal::upkeep`].
 pub struct Upkeep<D: Disk> {
     pub(crate) stock: Arc<Stock<D>>,
 }
 
 impl<D: Disk> Upkeep<D> {
-    /// Does it: removes or sets aside the segments that nobody needs, then makes the spare if there
-    /// is none. May take as long as writing a whole segment does. An append that finds its segment
-    /// full meanwhile waits for it.
+    /// Removes or parks the retired segments, then creates the spare if there is none. May take as long as writing a whole segment does.
+    /// An append that finds its segment full meanwhile waits for it.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`]: try again later, and see [`crate::Wal::room`]. Any other poisons the log.
+    /// [`WalError::NoSpace`]: try again later, and see [`crate::Wal::room`]. Any other poisons the log.
     pub fn run(self) -> Result<(), WalError> {
         self.stock.work()
     }

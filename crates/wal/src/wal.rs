@@ -19,22 +19,21 @@ use crate::{Disk, DiskFile, Progress, Record, Recovery, ReplayError, Upkeep, Wal
 
 mod carry;
 
-/// The most that one [`Wal::append`] takes.
+/// The size limit of one [`Wal::append`].
 pub const MAX_APPEND_BYTES: u64 = 1 << 30;
 
-/// What one append takes is copied behind the header of its block, to be written at once, up to this size.
+/// Up to this size, the records of an append are copied after the block's header, so that one write suffices.
 const COPIED_BYTES: usize = 64 << 10;
 
-/// A place in the log, counted in bytes over all segments that there ever were.
+/// A position in the log, counted in bytes over all segments since the log was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogPosition(pub u64);
 
 /// Settings of a [`Wal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The size of a segment, rounded up to a multiple of 4 KiB, 16 KiB at least. One that must hold a
-    /// larger block is made as large as that takes. May differ from one opening to the next. With ample free space, a new
-    /// log begins with segments of at most 6 MiB.
+    /// The size of a segment, rounded up to a multiple of 4 KiB, 16 KiB at least. One that must hold a larger block is made large enough
+    /// for it. May differ from one opening to the next. With ample free space, a new log begins with segments of at most 6 MiB.
     pub segment_size_bytes: u64,
 }
 
@@ -46,13 +45,13 @@ impl Default for Options {
     }
 }
 
-/// What keeps the oldest segment from going. A snapshot of this replica at `index` or later, and a
-/// purge up to there, release it.
+/// A replica whose entries keep the oldest segment from being removed. A snapshot of it at `index` or later, and a purge up to there,
+/// release the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pin {
-    /// The shard.
+    /// The shard of the replica.
     pub shard: ShardId,
-    /// The replica.
+    /// The replica that needs the entries.
     pub replica: ReplicaId,
     /// The highest of its indexes in the oldest segment.
     pub index: u64,
@@ -77,7 +76,7 @@ pub struct Wal<D: Disk> {
     offset: u64,
     /// The end of the last block.
     end: LogPosition,
-    /// All below it is durable.
+    /// The log below this position is durable.
     synced: LogPosition,
     /// The highest watermark on disk.
     watermark: LogPosition,
@@ -103,7 +102,7 @@ impl<D: Disk> Clone for Unsynced<D> {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Whether there is a log in the folder `dir`.
+    /// Whether there is a log in the directory `dir`.
     ///
     /// # Errors
     /// [`WalError::Io`].
@@ -117,21 +116,19 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Opens the log in the folder `dir`, which it makes if there is none, and hands every record to
-    /// `replay`, in order; records that a new segment repeats come again. What is found is made
-    /// durable before this returns. `progress` is called now and then.
+    /// Opens the log in `dir`, creating it if necessary, and passes every record to `replay` in order; records that a new segment repeats
+    /// come again. The recovered log is made durable before this returns. `progress` is called periodically.
     ///
-    /// Where the first block that is not intact stands, the log ends. If any intact block behind that place,
-    /// found by looking at each byte of what follows, or any watermark says that the log was durable
-    /// beyond it, then what was lost had been safe: that is rot, and the node must not start. Otherwise nobody was
-    /// ever told that it was durable: it is cut off, as [`Recovery::torn`] tells. A missing or
-    /// shortened segment and a damaged segment header are rot as well.
+    /// The log ends at the first block that is not intact. Recovery then scans every byte after that position. If an intact block there,
+    /// or any watermark, shows that the log was durable beyond it, synced data was lost: that is corruption, and the node must not start.
+    /// Otherwise the tail was never reported as durable, and is truncated: see [`Recovery::torn`]. A missing or shortened segment and a
+    /// damaged segment header are corruption as well.
     ///
-    /// What it cannot see: damage to the very last synced block while neither another block nor a
-    /// watermark ([`Wal::mark_synced`]) was written after it, and the loss of the oldest segment files.
+    /// Recovery cannot detect the loss of the oldest segment files, nor damage to the last synced block if neither another block nor a
+    /// watermark ([`Wal::mark_synced`]) was written after it.
     ///
     /// # Errors
-    /// [`WalError`]: nothing may be served then, and what the replay saw is void.
+    /// [`WalError`]: the node must not serve then, and the replayed records are void.
     pub fn open(
         disk: Arc<D>,
         dir: &Path,
@@ -182,15 +179,14 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Appends batches of encoded records as one block with one write; the position of its end.
-    /// All or nothing. They are durable once [`Wal::synced_upto`] has reached that position.
+    /// Appends batches of encoded records as one block with one write, atomically. Returns the position of its end. The records are
+    /// durable once [`Wal::synced_upto`] has reached that position.
     ///
     /// # Errors
-    /// [`WalError::NoRoom`] and [`WalError::TooLarge`] leave the log as it was; any other poisons
-    /// it.
+    /// [`WalError::NoSpace`] and [`WalError::TooLarge`] leave the log as it was; any other poisons it.
     ///
     /// # Panics
-    /// When a batch is no sequence of whole records.
+    /// When a batch is not a sequence of whole records.
     pub fn append<'a>(
         &mut self,
         batches: impl IntoIterator<Item = &'a [u8]>,
@@ -235,7 +231,7 @@ impl<D: Disk> Wal<D> {
         result.map(|()| self.end)
     }
 
-    /// Appends the runs, which have so many bytes; `block` is empty.
+    /// Appends the runs, whose total size is `bytes`. `block` is an empty buffer.
     fn append_block(
         &mut self,
         block: &mut Vec<u8>,
@@ -290,7 +286,7 @@ impl<D: Disk> Wal<D> {
         (self.stock).is_condemned(self.older.front().unwrap_or(&self.current.header))
     }
 
-    /// Goes on in a segment with space for the block `head` and so many more bytes. Returns where the log ended before.
+    /// Switches to a segment with space for the block `head` and `bytes` more. Returns the previous end of the log.
     fn begin_segment(&mut self, head: &[u8], bytes: u64) -> Result<LogPosition, WalError> {
         let taken = (self.stock).take(segment::HEADER_BYTES + head.len() as u64 + bytes)?;
         if let Some(skipped) = taken.skipped {
@@ -300,7 +296,7 @@ impl<D: Disk> Wal<D> {
         Ok(self.turn(taken.segment))
     }
 
-    /// Goes on in another segment; where the log ended before.
+    /// Switches to the segment `next`. Returns the previous end of the log.
     fn turn(&mut self, next: Segment<D>) -> LogPosition {
         let last = std::mem::replace(&mut self.current, next);
         self.older.push_back(last.header);
@@ -319,7 +315,7 @@ impl<D: Disk> Wal<D> {
         before
     }
 
-    /// Writes a block of which `front` has the room for the header and what comes first.
+    /// Writes a block. `front` holds space for the header and the start of the body, and `others` the rest.
     fn write(
         &mut self,
         front: &mut Vec<u8>,
@@ -338,8 +334,8 @@ impl<D: Disk> Wal<D> {
         let end = self.offset + header.block_length();
         let pages_end = end.next_multiple_of(segment::PAGE_BYTES);
         if others.is_empty() && pages_end - self.offset >= segment::PAGE_BYTES {
-            // A page is written whole the first time: for a part of one that is not in its cache, the system reads the rest from
-            // the disk, and the writer waits for that.
+            // A page is written whole the first time. For a partial write to an uncached page, the kernel reads the rest from the disk,
+            // and the writer would wait for that.
             front.resize((pages_end - self.offset) as usize, 0);
         }
         for piece in [&front[..]].into_iter().chain(others.iter().copied()) {
@@ -354,7 +350,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Makes all that was appended durable; the position up to which it is.
+    /// Makes all appended records durable, and returns the durable position.
     ///
     /// # Errors
     /// Any error poisons the log.
@@ -373,7 +369,7 @@ impl<D: Disk> Wal<D> {
         Ok(self.synced)
     }
 
-    /// A sync that runs without the log, on another thread; `None` when all is durable.
+    /// A sync that runs on another thread without locking the log; `None` if the whole log is durable.
     ///
     /// # Errors
     /// [`WalError::Poisoned`].
@@ -382,7 +378,7 @@ impl<D: Disk> Wal<D> {
         Ok((self.synced < self.end).then(|| self.job()))
     }
 
-    /// A sync that reaches the disk even if all is durable: it then rewrites the watermark.
+    /// A sync that reaches the disk even if the whole log is durable: it then rewrites the watermark.
     ///
     /// # Errors
     /// Any error poisons the log.
@@ -406,7 +402,7 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Takes note of what [`SyncJob::run`] returned.
+    /// Records the position that [`SyncJob::run`] has returned.
     ///
     /// # Panics
     /// For a position that was not reached yet.
@@ -424,10 +420,9 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    /// Notes on disk that all is durable, when it is and that does not stand there yet: from then on
-    /// the loss of anything that is in the log is told from a torn tail. To be called when nothing has been
-    /// pending for some milliseconds; the note needs no sync, but makes the next sync write a second
-    /// page.
+    /// Writes a watermark if the whole log is durable and the last watermark is older. From then on, recovery can distinguish the loss of
+    /// any record from a torn tail. Call it when the log has been idle for some milliseconds: the watermark needs no sync, but makes the
+    /// next sync write a second page.
     ///
     /// # Errors
     /// Any error poisons the log.
@@ -445,38 +440,37 @@ impl<D: Disk> Wal<D> {
         self.unsynced.len()
     }
 
-    /// The end of what was appended.
+    /// The end of the last appended block.
     pub fn end(&self) -> LogPosition {
         self.end
     }
 
-    /// All below it is durable.
+    /// The position below which the log is durable.
     pub fn synced_upto(&self) -> LogPosition {
         self.synced
     }
 
-    /// How many bytes of records can surely be appended, whatever becomes of the disk's free space;
-    /// each append takes 36 bytes more. Refuse writes while it is little; [`Upkeep`] tries to
-    /// make more.
+    /// The bytes of records that can certainly be appended, even if the disk fills up; each append takes 36 bytes more. Refuse writes
+    /// while this is low; [`Upkeep`] tries to raise it.
     pub fn room(&self) -> u64 {
         let head = segment::HEADER_BYTES + self.ledger.head_bytes() + block::HEADER_BYTES as u64;
         self.left()
             .max(self.stock.spare_bytes().saturating_sub(head))
     }
 
-    /// What fits into the segment in use.
+    /// The bytes of records that fit into the current segment.
     fn left(&self) -> u64 {
         let left = self.current.header.capacity - self.offset;
         left.saturating_sub(block::HEADER_BYTES as u64)
     }
 
-    /// What tells whether the disk has room, while others have the log.
+    /// A handle for checking the free disk space without locking the log.
     pub fn room_on_disk(&self) -> RoomOnDisk<D> {
         RoomOnDisk(Arc::clone(&self.stock))
     }
 
-    /// Whether the next segment is ready. If not, [`Upkeep`] is to make it, or the next append that
-    /// does not fit makes it itself and takes as long as that takes.
+    /// Whether the next segment is ready. If not, [`Upkeep`] must create it, or else the next append that does not fit creates it and
+    /// waits for that.
     pub fn has_spare(&self) -> bool {
         self.stock.spare_bytes() > 0
     }
@@ -487,9 +481,9 @@ impl<D: Disk> Wal<D> {
         older + self.current.header.capacity
     }
 
-    /// Work for another thread, if there is any: to make the spare segment and to dispose of
-    /// segments whose entries were all purged by [`crate::Body::Purge`] records that are durable; so
-    /// whoever never syncs for other reasons must do it before this. While one runs, there may seem to be work for another; it will find it done.
+    /// Returns work for another thread, if there is any: creating the spare segment, and removing segments whose entries are all covered
+    /// by durable [`crate::Body::Purge`] records. So a caller that never syncs otherwise must sync before this. While one upkeep runs,
+    /// another may be returned, which then finds nothing to do.
     pub fn upkeep(&mut self) -> Option<Upkeep<D>> {
         if self.stock.check().is_err() {
             return None;
@@ -506,13 +500,13 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// From now on the log leaves so many bytes of the disk free when it grows, and as many again as it takes itself: more than the
-    /// last snapshot and what was written since the next one will not take, and without it the log can never be cut.
+    /// Makes the log leave `bytes` of the disk free when it grows, plus its own size. The next snapshot is no larger than the last one
+    /// plus the log written since, and without that snapshot the log could never be compacted.
     pub fn leave_free(&self, bytes: u64) {
         self.stock.leave_free(bytes);
     }
 
-    /// Removes files that the log keeps for later use, as a snapshot found no room.
+    /// Removes files that the log keeps for reuse, because a snapshot has run out of space.
     ///
     /// # Errors
     /// [`WalError::Io`] poisons the log.
@@ -520,13 +514,13 @@ impl<D: Disk> Wal<D> {
         self.stock.give_room()
     }
 
-    /// Says what [`crate::Body::Purge`] does, of entries that are durable here and in a snapshot too: so it need not wait for
-    /// the record to be, and a log that is too full to take it can be cut. A start from that snapshot does without them.
+    /// Has the effect of a [`crate::Body::Purge`] record at once, for durable entries that a snapshot covers. So a log that is too full
+    /// for that record can still be compacted. A restart from that snapshot does not need the entries.
     pub fn purge(&mut self, shard: ShardId, replica: ReplicaId, index: u64) {
         self.ledger.purge((shard, replica), index);
     }
 
-    /// Who keeps the oldest segment from going; `None` when nobody does or there is but one.
+    /// The replica that keeps the oldest segment from being removed; `None` if there is none, or the log has only one segment.
     pub fn pinned(&self) -> Option<Pin> {
         let (shard, replica, index) = self.ledger.pinned()?;
         Some(Pin {
@@ -538,7 +532,7 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Reads entries of a replica back, from that index on; `None` if none is there that could be it.
+    /// A reader for a replica's entries from index `first` on; `None` if the log cannot hold that entry.
     pub fn entries(
         &self,
         shard: ShardId,
@@ -564,7 +558,7 @@ fn sync_file<D: Disk>(file: &D::File, path: &Path) -> Result<(), WalError> {
         .map_err(|error| WalError::io("sync", path, error))
 }
 
-/// A sync that needs no hold of the [`Wal`].
+/// A sync that runs without locking the [`Wal`].
 pub struct SyncJob<D: Disk> {
     stock: Arc<Stock<D>>,
     files: Vec<Unsynced<D>>,
@@ -572,7 +566,7 @@ pub struct SyncJob<D: Disk> {
 }
 
 impl<D: Disk> SyncJob<D> {
-    /// Syncs; the position to hand to [`Wal::synced`].
+    /// Syncs, and returns the position to pass to [`Wal::synced`].
     ///
     /// # Errors
     /// Any error poisons the log.
@@ -590,7 +584,8 @@ impl<D: Disk> SyncJob<D> {
 pub struct RoomOnDisk<D: Disk>(Arc<Stock<D>>);
 
 impl<D: Disk> RoomOnDisk<D> {
-    /// Whether so much could be appended in one piece, which takes a segment of its own. It asks the system: for large pieces.
+    /// Whether the disk has space for one append of `bytes` in a segment of its own. This makes a system call, so use it for large appends
+    /// only.
     pub fn fits(&self, bytes: u64) -> bool {
         self.0.fits(bytes)
     }

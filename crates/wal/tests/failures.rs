@@ -116,11 +116,11 @@ fn a_full_disk_refuses_and_recovers() {
             Err(error) => break error,
         }
     };
-    assert!(matches!(refused, WalError::NoRoom { .. }), "{refused}");
+    assert!(matches!(refused, WalError::NoSpace { .. }), "{refused}");
     assert!(index >= 7);
     assert!(matches!(
         wal.upkeep().unwrap().run(),
-        Err(WalError::NoRoom { .. })
+        Err(WalError::NoSpace { .. })
     ));
     assert!(wal.room() < 550);
     // What is small still fits, and all of it can be synced.

@@ -21,7 +21,7 @@ fn fill(wal: &mut Wal<MemDisk>) -> u64 {
     for index in 1..1000 {
         match wal.append([&entry(0, index, 700)[..]]) {
             Ok(_) => {}
-            Err(WalError::NoRoom { .. }) => return index - 1,
+            Err(WalError::NoSpace { .. }) => return index - 1,
             Err(error) => panic!("{error}"),
         }
     }
@@ -40,7 +40,7 @@ fn what_a_snapshot_has_goes_before_the_log_can_say_so() {
         let waits = entry(0, last + 1, large);
         assert!(matches!(
             wal.append([&waits[..]]),
-            Err(WalError::NoRoom { .. })
+            Err(WalError::NoSpace { .. })
         ));
         let pin = wal.pinned().unwrap();
         wal.purge(pin.shard, pin.replica, last);
@@ -91,6 +91,21 @@ fn the_log_leaves_room_for_the_snapshot_that_lets_it_be_cut() {
     wal.purge(ShardId(0), ReplicaId(7), last);
     upkeep(&mut wal);
     wal.append([&entry(0, last + 1, 700)[..]]).unwrap();
+}
+
+#[test]
+fn segments_that_are_kept_for_reuse_are_freed_for_a_snapshot() {
+    let disk = Arc::new(MemDisk::new());
+    let (mut wal, _, _) = open(&disk).unwrap();
+    disk.set_free_bytes(Some(10 * SEGMENT));
+    let last = fill(&mut wal);
+    wal.sync().unwrap();
+    wal.purge(ShardId(0), ReplicaId(7), last);
+    upkeep(&mut wal);
+    let free = || disk.free_bytes(crate::support::dir()).unwrap();
+    let before = free();
+    wal.give_room().unwrap();
+    assert!(free() >= before + SEGMENT);
 }
 
 #[test]

@@ -152,7 +152,7 @@ fn a_full_disk_leaves_nothing_behind() {
     let snapshots = open(&disk);
     disk.set_free_bytes(Some(300_000));
     let refused = write(&snapshots, id(0, 1), &contents(1_000_000));
-    assert!(matches!(refused, Err(SnapshotError::NoRoom { .. })));
+    assert!(matches!(refused, Err(SnapshotError::NoSpace { .. })));
     assert!(disk.list(dir()).unwrap().is_empty());
     write(&snapshots, id(0, 1), &contents(200_000)).unwrap();
 }

@@ -53,16 +53,26 @@ export async function request(path, options, timeout) {
 }
 
 /**
- * Runs commands in order, and returns errors among the replies.
- * @type {(commands: Command[], db?: number, timeout?: number, signal?: AbortSignal) => Promise<Reply[]>}
+ * Posts commands, and returns the replies. Unless `touches` is set, their reads do not count as uses of the keys.
+ * @typedef {{ db?: number, timeout?: number, signal?: AbortSignal, touches?: boolean }} Options
+ * @type {(path: string, commands: unknown[], options: Options) => Promise<Reply[]>}
  */
-export async function attempt(commands, db = 0, timeout = COMMAND_TIMEOUT_MS, signal = undefined) {
-  if (!commands.length) return [];
+export async function send(path, commands, { db, timeout = COMMAND_TIMEOUT_MS, signal, touches }) {
   const body = JSON.stringify(commands, (_, value) => (value instanceof Uint8Array ? { base64: base64(value) } : value));
-  const headers = { 'upstash-response-format': 'resp2', ...(db ? { 'piccolo-database': String(db) } : {}) };
-  const response = await request('pipeline', { method: 'POST', headers, body, signal }, timeout);
-  return parseReplies(new Uint8Array(await response.arrayBuffer()), commands.length);
+  const headers = {
+    'upstash-response-format': 'resp2',
+    ...(db ? { 'piccolo-database': String(db) } : {}),
+    ...(touches ? {} : { 'piccolo-no-touch': 'on' }),
+  };
+  const response = await request(path, { method: 'POST', headers, body, signal }, timeout);
+  return parseReplies(new Uint8Array(await response.arrayBuffer()));
 }
+
+/**
+ * Runs commands in order, and returns errors among the replies.
+ * @type {(commands: Command[], db?: number, timeout?: number) => Promise<Reply[]>}
+ */
+export const attempt = async (commands, db, timeout) => (commands.length ? send('pipeline', commands, { db, timeout }) : []);
 
 /**
  * Like `attempt`, but throws the first error among the replies.
@@ -90,8 +100,8 @@ export const pairs = (items) => items.flatMap((item, index) => (index % 2 ? [] :
  */
 export const record = (items) => Object.fromEntries(pairs(items).map(([name, value]) => [typeof name === 'string' ? name : decode(name), value]));
 
-/** @type {(bytes: Uint8Array, count: number) => Reply[]} */
-function parseReplies(bytes, count) {
+/** @type {(bytes: Uint8Array) => Reply[]} */
+function parseReplies(bytes) {
   let at = 0;
   /** @param {number} end */
   function takeUntil(end) {
@@ -112,5 +122,7 @@ function parseReplies(bytes, count) {
       default: throw new Error('The reply is not RESP2.');
     }
   }
-  return Array.from({ length: count }, next);
+  const replies = [];
+  while (at < bytes.length) replies.push(next());
+  return replies;
 }

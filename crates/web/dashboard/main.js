@@ -1,7 +1,7 @@
 // The frame around the views: login, navigation, and the refresh loop.
 
-import { currentUser, isDenied, logInIfOpen, logOut, session } from './api.js';
-import { STATES, ownNode, status } from './cluster.js';
+import { POLL_TIMEOUT_MS, currentUser, isDenied, logInIfOpen, logOut, request, session } from './api.js';
+import { STATES, byName, ownNode, status } from './cluster.js';
 import { badge, button, h, notice, patch } from './dom.js';
 import { dateTime } from './format.js';
 import { icon } from './icons.js';
@@ -43,6 +43,7 @@ const navigation = h('nav');
 const title = h('h1');
 const summary = h('div', 'summary');
 const failures = h('div', 'stack');
+const otherNodes = h('div');
 const content = h('div');
 /** @type {View} */
 let view;
@@ -55,6 +56,22 @@ function drawSummary() {
     h('span', '', 'Cluster ', h('b', '', id?.slice(0, 8) ?? 'none')),
     h('span', '', 'Connected to ', h('b', '', ownNode()?.name)),
     badge(label, `dot ${tone}`));
+}
+
+/** @type {Source<{ name: string, url: string | null }[]>} See src/history/dashboards.rs. */
+const others = new Source('the other nodes', async () => {
+  const found = await (await request('dashboard/others', {}, POLL_TIMEOUT_MS)).json();
+  // A node may lose its peers before the page loses the node.
+  return found.length ? found.sort(byName) : others.value ?? [];
+}, 2000);
+
+function drawOthers() {
+  const nodes = others.error ? others.value ?? [] : [];
+  const links = nodes.flatMap(({ name, url }, at) => [
+    at > 0 && ', ',
+    url ? h('a', { href: `${url}/${location.hash}` }, `${name} (${url})`) : `${name} (HTTP on its loopback address only)`,
+  ]);
+  patch(otherNodes, links.length > 0 && h('p', { class: 'notice warn', role: 'alert' }, 'This node is unavailable. Try another: ', ...links));
 }
 
 function drawView() {
@@ -72,9 +89,10 @@ function drawView() {
 
 function poll() {
   if (document.hidden) return;
-  new Set([status, ...(view.sources ?? [])]).forEach(async (source) => {
+  new Set([status, others, ...(view.sources ?? [])]).forEach(async (source) => {
     if (!(await source.poll())) return;
     if (source === status) drawSummary();
+    if (source === others) drawOthers();
     if (view.sources?.includes(source)) drawView();
   });
 }
@@ -101,7 +119,7 @@ if (currentUser()) {
   const account = h('footer', '', h('span', '', currentUser()), button('Log out', logOut, 'link'));
   document.body.replaceChildren(h('div', 'frame',
     h('aside', '', brand(), navigation, account),
-    h('div', '', h('header', 'top', title, summary), h('main', 'stack', failures, content))));
+    h('div', '', h('header', 'top', title, summary), h('main', 'stack', otherNodes, failures, content))));
   addEventListener('hashchange', navigate);
   addEventListener('resize', drawView);
   navigate();

@@ -2,6 +2,7 @@
 //!
 //! Each node sends its samples to all others, so those of a node that has died remain. Only the receiver's clock dates them.
 
+mod dashboards;
 mod sample;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,11 +14,12 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
 use base::{NodeId, lock};
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 use server::Server;
 
 use crate::failure::{Failure, json_response};
 use crate::{App, login};
+pub(crate) use dashboards::Dashboard;
 use sample::Sample;
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +30,25 @@ const PEER_SAMPLES_MAX: usize = 16 * FRAMES_MAX;
 
 /// See the module.
 #[derive(Clone, Default)]
-pub struct History(Arc<Mutex<VecDeque<Frame>>>);
+pub struct History {
+    frames: Arc<Mutex<VecDeque<Frame>>>,
+    dashboards: Arc<Mutex<Dashboards>>,
+}
+
+#[derive(Default)]
+struct Dashboards {
+    own: Option<Dashboard>,
+    /// Of the nodes in the newest frame.
+    others: Vec<Dashboard>,
+}
+
+/// What a node sends to the others.
+#[derive(Deserialize, Serialize)]
+struct Report {
+    #[serde(flatten)]
+    sample: Sample,
+    dashboard: Option<Dashboard>,
+}
 
 #[derive(Serialize)]
 struct Frame {
@@ -63,6 +83,11 @@ impl History {
         Ok(history)
     }
 
+    /// Adds this node's dashboard to its reports.
+    pub(crate) fn announce(&self, dashboard: Dashboard) {
+        lock(&self.dashboards).own = Some(dashboard);
+    }
+
     fn record(&self, server: &Server) {
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let (mut before, mut started, mut earlier) =
@@ -70,19 +95,25 @@ impl History {
         loop {
             thread::sleep(INTERVAL);
             let now = server.load();
-            let own = Sample::between(&before, &now, started.elapsed(), cores);
+            let own = Report {
+                sample: Sample::between(&before, &now, started.elapsed(), cores),
+                dashboard: lock(&self.dashboards).own.clone(),
+            };
             (before, started) = (now, Instant::now());
             let (node, arrived) = server.exchange_load(json(&own).as_bytes());
             // The nodes' intervals drift, so a sample also stands in for the next one if that is late.
             let mut peers = std::mem::replace(&mut earlier, arrived.clone());
             peers.extend(arrived);
             let mut nodes = Vec::with_capacity(1 + peers.len());
-            nodes.push((node, own));
-            nodes.extend(
-                peers
-                    .iter()
-                    .filter_map(|(node, it)| Some((*node, serde_json::from_slice(it).ok()?))),
-            );
+            nodes.push((node, own.sample));
+            let mut others = Vec::new();
+            for (node, report) in peers {
+                if let Ok(Report { sample, dashboard }) = serde_json::from_slice(&report) {
+                    nodes.push((node, sample));
+                    others.extend(dashboard);
+                }
+            }
+            lock(&self.dashboards).others = others;
             self.push(
                 SystemTime::UNIX_EPOCH
                     .elapsed()
@@ -94,7 +125,7 @@ impl History {
     }
 
     fn push(&self, time: u64, nodes: Vec<(NodeId, Sample)>) {
-        let mut frames = lock(&self.0);
+        let mut frames = lock(&self.frames);
         if frames.len() == FRAMES_MAX {
             frames.pop_front();
         }
@@ -125,14 +156,14 @@ async fn serve(
     request: &Parts,
     render: fn(&[Frame]) -> String,
 ) -> Result<Response, Failure> {
-    login::check_monitoring(login::required(app, request).await?).await?;
+    login::check_monitoring(login::required(app, request)?).await?;
     let [after, seconds] = ["after=", "seconds="].map(|name| {
         let mut pairs = request.uri.query()?.split('&');
         pairs.find_map(|pair| pair.strip_prefix(name)?.parse::<u64>().ok())
     });
     let history = app.history.clone();
     let body = app.inspect(move |_| {
-        let mut frames = lock(&history.0);
+        let mut frames = lock(&history.frames);
         let newest = frames.back().map_or(0, |it| it.time);
         let oldest = seconds.map_or(0, |it| newest.saturating_sub(it.saturating_mul(1000)));
         let mut newer = frames
@@ -141,6 +172,17 @@ async fn serve(
         render(newer.next().unwrap_or_default())
     });
     Ok(json_response(body.await))
+}
+
+/// `/dashboard/others`. Every user needs these links, so they take no permission.
+pub(crate) async fn other_dashboards(
+    State(app): State<Arc<App>>,
+    request: Parts,
+) -> Result<Response, Failure> {
+    login::check_certificate(&app, &request)?;
+    let login = login::required(&app, &request)?;
+    login.open().await.map_err(Failure::new)?;
+    Ok(json_response(json(&lock(&app.history.dashboards).others)))
 }
 
 /// `/dashboard/cluster`.
@@ -186,7 +228,7 @@ mod tests {
                 (1..=65).map(|id| (NodeId(id), Sample::default())).collect(),
             );
         }
-        let frames = lock(&history.0);
+        let frames = lock(&history.frames);
         let sizes: Vec<_> = frames
             .iter()
             .map(|it| (it.nodes.len(), it.has_lost_peers))

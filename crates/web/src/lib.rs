@@ -25,13 +25,16 @@ use std::sync::atomic::AtomicUsize;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, header};
-use axum::middleware::{Next, from_fn_with_state};
-use axum::response::Response;
-use axum::routing::{any, get};
+use axum::http::{HeaderValue, Method, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, post};
+use hyper::service::Service;
+use hyper_util::service::TowerToHyperService;
 use server::Server;
 use tokio::sync::{Semaphore, watch};
 
+use history::Dashboard;
 pub use history::History;
 
 /// The settings of the HTTP listener.
@@ -97,6 +100,10 @@ pub fn start(
         !config.tls || config.certificates.is_some(),
         "HTTPS needs a certificate"
     );
+    let bound = listeners.iter().map(TcpListener::local_addr);
+    let (bound, facts) = (bound.collect::<io::Result<Vec<_>>>()?, server.facts());
+    let own = Dashboard::new(&facts.node_name, &facts.peer_address, &bound, config.tls);
+    history.announce(own);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("http-worker")
@@ -124,6 +131,7 @@ pub fn start(
     Ok(())
 }
 
+/// A new path outside `/dashboard/` must also be listed in [`is_routed`].
 fn routes(app: &Arc<App>) -> Router {
     let check_origin = from_fn_with_state(Arc::clone(app), origin::check);
     Router::new()
@@ -131,6 +139,9 @@ fn routes(app: &Arc<App>) -> Router {
         .route("/dashboard/login", get(login::need))
         .route("/dashboard/history", get(history::of_node))
         .route("/dashboard/cluster", get(history::of_cluster))
+        .route("/dashboard/others", get(history::other_dashboards))
+        .route(api::save::PATH, post(api::serve))
+        .route(api::save::DIGEST_PATH, post(api::serve))
         .route("/", any(api::serve))
         .fallback(api::serve)
         .layer(check_origin)
@@ -139,23 +150,41 @@ fn routes(app: &Arc<App>) -> Router {
         .route("/livez", get(probes::live))
         .route("/readyz", get(probes::ready))
         .route("/servez", get(probes::serving))
-        .layer(from_fn_with_state(Arc::clone(app), finish))
         .with_state(Arc::clone(app))
 }
 
-/// Counts each response, and keeps browsers from caching, sniffing or framing it.
-async fn finish(State(app): State<Arc<App>>, request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
-    app.responses.count(response.status());
-    for (name, value) in [
-        (header::CACHE_CONTROL, "no-store"),
-        (header::CONTENT_SECURITY_POLICY, dashboard::POLICY),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-    ] {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
+/// Whether [`routes`] may have another handler than the data API. Other requests skip the router, which costs more than most commands.
+fn is_routed(request: &Request) -> bool {
+    match request.uri().path() {
+        "/" => request.method() != Method::POST,
+        "/metrics" | "/livez" | "/readyz" | "/servez" => true,
+        path => path.starts_with("/dashboard/"),
     }
+}
+
+/// Serves a request. Counts each response, and keeps browsers from caching, sniffing or framing it.
+async fn respond(app: Arc<App>, routes: Router, request: Request) -> Response {
+    let mut response = if is_routed(&request) {
+        let Ok(response) = TowerToHyperService::new(routes).call(request).await;
+        response
+    } else {
+        let serve = |request| api::serve(State(Arc::clone(&app)), request);
+        origin::guard(&app, request, serve).await.into_response()
+    };
+    app.responses.count(response.status());
+    let headers = response.headers_mut();
+    headers.insert(
+        header::CACHE_CONTROL,
+        const { HeaderValue::from_static("no-store") },
+    );
+    headers.insert(
+        header::CONTENT_SECURITY_POLICY,
+        const { HeaderValue::from_static(dashboard::POLICY) },
+    );
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        const { HeaderValue::from_static("nosniff") },
+    );
     response
 }
 

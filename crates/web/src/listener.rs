@@ -1,5 +1,6 @@
 //! Accepts HTTP/1.1 connections, and limits their number, their headers and their idle time.
 
+use std::convert::Infallible;
 use std::error::Error;
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -8,10 +9,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
+use futures_util::FutureExt;
 use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -46,6 +48,13 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 pub(crate) async fn run(mut listeners: Vec<TcpListener>, routes: Router, app: Arc<App>) {
+    // Setting a timer that is earlier than all others costs two system calls to wake the runtime. This one keeps the timeouts of requests
+    // from being the earliest.
+    tokio::spawn(async {
+        loop {
+            tokio::time::sleep(IDLE_TIMEOUT / 2).await;
+        }
+    });
     let slots = Arc::new(Semaphore::new(app.config.max_connections));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         // A busy address must not starve the others.
@@ -76,7 +85,7 @@ pub(crate) async fn run(mut listeners: Vec<TcpListener>, routes: Router, app: Ar
 async fn serve(
     stream: TcpStream,
     routes: Router,
-    app: &App,
+    app: &Arc<App>,
     is_crowded: bool,
 ) -> Result<(), Box<dyn Error + Send + Sync>> {
     stream.set_nodelay(true)?;
@@ -97,13 +106,14 @@ async fn serve(
         }
         _ => Box::new(stream),
     };
-    let routes = TowerToHyperService::new(routes);
+    let shared = Arc::clone(app);
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         request.extensions_mut().insert(addresses);
         if is_certified {
             request.extensions_mut().insert(Certified);
         }
-        routes.call(request)
+        crate::respond(Arc::clone(&shared), routes.clone(), request.map(Body::new))
+            .map(Ok::<_, Infallible>)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

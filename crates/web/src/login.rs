@@ -6,7 +6,7 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, header};
 use base64::prelude::{BASE64_STANDARD, Engine};
-use server::{Credentials, LocalClient};
+use server::{Credentials, LocalLogin};
 
 use crate::failure::Failure;
 use crate::listener::{Addresses, Certified};
@@ -30,16 +30,16 @@ pub(crate) fn check_certificate(app: &App, request: &Parts) -> Result<(), Failur
     Ok(())
 }
 
-/// Needs the header even where no password is set.
-pub(crate) async fn required(app: &App, request: &Parts) -> Result<LocalClient, Failure> {
+/// Needs the header even where no password is set. The credentials are checked only once the login is used.
+pub(crate) fn required<'a>(app: &'a App, request: &Parts) -> Result<LocalLogin<'a>, Failure> {
     if !request.headers.contains_key(header::AUTHORIZATION) {
         return Err(Failure::new(NOAUTH));
     }
-    optional(app, request).await
+    optional(app, request)
 }
 
 /// Without the header, the client is like a connection that has not sent `AUTH`.
-pub(crate) async fn optional(app: &App, request: &Parts) -> Result<LocalClient, Failure> {
+pub(crate) fn optional<'a>(app: &'a App, request: &Parts) -> Result<LocalLogin<'a>, Failure> {
     let credentials = match request.headers.get(header::AUTHORIZATION) {
         Some(header) => Some(credentials(header).ok_or_else(|| Failure::new(NOAUTH))?),
         None => None,
@@ -51,7 +51,7 @@ pub(crate) async fn optional(app: &App, request: &Parts) -> Result<LocalClient, 
     let client = app
         .server
         .connect(addresses.remote, addresses.local, credentials);
-    client.await.map_err(Failure::new)
+    client.map_err(Failure::new)
 }
 
 /// Returns `none` or `required`. The dashboard asks, because trying an empty password would be logged as a failed login.
@@ -63,7 +63,8 @@ pub(crate) async fn need(State(app): State<Arc<App>>) -> &'static str {
 }
 
 /// Metrics reveal about as much as `INFO`, so they need the same permission.
-pub(crate) async fn check_monitoring(mut client: LocalClient) -> Result<(), Failure> {
+pub(crate) async fn check_monitoring(login: LocalLogin<'_>) -> Result<(), Failure> {
+    let mut client = login.open().await.map_err(Failure::new)?;
     // The one empty section.
     api::call(&mut client, &[b"INFO", b"modules"]).await
 }

@@ -42,7 +42,7 @@ pub(crate) async fn scrape(
     request: Parts,
 ) -> Result<impl IntoResponse, Failure> {
     if app.config.metrics_auth {
-        login::check_monitoring(login::optional(&app, &request).await?).await?;
+        login::check_monitoring(login::optional(&app, &request)?).await?;
     }
     let status = app.server.cluster_status().await;
     let mut out = app

@@ -20,19 +20,26 @@ pub(crate) async fn check(
     request: Request,
     next: Next,
 ) -> Result<Response, Failure> {
+    guard(&app, request, |request| next.run(request)).await
+}
+
+/// Passes a request to `serve` unless it is refused or is a preflight.
+pub(crate) async fn guard<F: Future<Output: IntoResponse>>(
+    app: &App,
+    request: Request,
+    serve: impl FnOnce(Request) -> F,
+) -> Result<Response, Failure> {
     let headers = request.headers();
     let host = check_host(headers, &app.config.allowed_hosts)?;
-    let Some(origin) = check_origin(headers, &host, &app.config.allowed_origins)? else {
-        return Ok(next.run(request).await);
-    };
-    let mut response = if request.method() == Method::OPTIONS {
+    let origin = check_origin(headers, &host, &app.config.allowed_origins)?;
+    let mut response = if origin.is_some() && request.method() == Method::OPTIONS {
         preflight(headers)
     } else {
-        next.run(request).await
+        serve(request).await.into_response()
     };
-    response
-        .headers_mut()
-        .insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    if let Some(origin) = origin {
+        (response.headers_mut()).insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+    }
     Ok(response)
 }
 

@@ -152,7 +152,7 @@ async function staleEdits(page, redis) {
   await refused('New key', { Name: 'hash' }, 'A key of this name exists', 'Create');
   for (const [key, duplicate, editError] of [
     ['hash', { Field: 'f' }, 'no longer exists'], ['zset', { Member: 'm', Score: '2' }, 'no longer exists'],
-    ['set', { Member: 'm' }], ['list', null, 'the list has changed'], ['stream'],
+    ['set', { Member: 'm' }], ['list', null, 'the key no longer exists'], ['stream'],
   ]) {
     if (key !== 'hash') await openKey(page, key);
     if (duplicate) await refused('Add', duplicate, 'already exists');
@@ -164,7 +164,7 @@ async function staleEdits(page, redis) {
   await openKey(page, 'string');
   await redis.del('string');
   await click('Save');
-  await see('Nothing changed: the key no longer exists');
+  await see('Not saved: the key no longer exists');
 
   await switchUser(redis, 'Keys', '~*', '+@read', '+@write');
   await openKey(page, 'other');
@@ -198,6 +198,12 @@ async function cancel(page, redis) {
   assert.deepEqual(await redis.lrange('q', 0, -1), ['v']);
 }
 
+async function blockedTooLong(page) {
+  await enter('Console');
+  await type(page, 'BLPOP q 0', /\(nil\)|\(error\)/);
+  assert.match(await page.getByRole('log').innerText(), /\(error\) TRYAGAIN .* has blocked for as long as it may/);
+}
+
 async function open(page, redis) {
   await see('Healthy');
   await redis.acl('SETUSER', 'reader', 'on', '>pw', '~*', '+@all');
@@ -213,4 +219,4 @@ async function open(page, redis) {
   assert.deepEqual(await redis.acl('LOG'), []);
 }
 
-module.exports = { cancel, completion, data, open, staleEdits };
+module.exports = { blockedTooLong, cancel, completion, data, open, staleEdits };

@@ -7,6 +7,9 @@ const [scenario, password, nodesJson] = process.argv.slice(2);
 const nodes = JSON.parse(nodesJson);
 const exact = { exact: true };
 
+/** A scenario may add to these errors of the browser's console. */
+const expectedErrors = [/status of 40[13]/];
+
 let page;
 const click = (name, within = page) => within.getByRole('button', { name, ...exact }).click();
 const see = (text, within = page) => within.getByText(text).first().waitFor();
@@ -44,7 +47,7 @@ async function run(scenarios) {
     page.on('pageerror', (error) => problems.push(error));
     page.on('dialog', (dialog) => problems.push(dialog.message()));
     page.on('console', (message) => {
-      if (message.type() === 'error' && !/status of 40[13]/.test(message.text())) problems.push(message.text());
+      if (message.type() === 'error' && !expectedErrors.some((it) => it.test(message.text()))) problems.push(message.text());
     });
     await page.goto(nodes[0].url);
     await scenarios[scenario](page, redis);
@@ -58,4 +61,4 @@ async function run(scenarios) {
   }
 }
 
-module.exports = { click, confirm, exact, go, logIn, nodes, password, row, run, see };
+module.exports = { click, confirm, exact, expectedErrors, go, logIn, nodes, password, row, run, see };

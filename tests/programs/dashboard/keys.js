@@ -1,6 +1,6 @@
 // Scenarios of the key browser.
 const assert = require('node:assert/strict');
-const { click, confirm, exact, row, see } = require('./harness');
+const { click, confirm, exact, go, row, see } = require('./harness');
 const { HTML, enter, openKey, switchUser } = require('./key-steps');
 
 const range = (length) => Array.from({ length }, (_, index) => index);
@@ -198,4 +198,36 @@ async function manyKeys(page, redis) {
   assert.equal(calls, 2);
 }
 
-module.exports = { groups, manyKeys, permissions, tree, values };
+/** Returns their names. */
+async function addKeyOfEachType(redis) {
+  await redis.multi().hset('hash', 'f', 'v').rpush('list', 'v').sadd('set', 'm').xadd('stream', '*', 'f', 'v')
+    .set('string', 'v').zadd('zset', 1, 'm').exec();
+  await redis.call('JSON.SET', 'json', '$', '{}');
+  return ['hash', 'json', 'list', 'set', 'stream', 'string', 'zset'];
+}
+
+async function untouched(page, redis) {
+  await redis.config('SET', 'maxmemory-policy', 'allkeys-lfu', 'lfu-log-factor', 0, 'lfu-decay-time', 0);
+  const keys = await addKeyOfEachType(redis);
+  const uses = () => Promise.all(keys.map((key) => redis.object('FREQ', key)));
+  const before = await uses();
+  await enter('Keys');
+  await switchUser(redis, 'Keys', '~*', '+@read');
+  for (const key of keys) await openKey(page, key);
+  assert.deepEqual(await uses(), before);
+
+  await go('Console');
+  await page.getByLabel('Command').fill('GET string');
+  await page.keyboard.press('Enter');
+  await see('"v"');
+  assert.equal(await redis.object('FREQ', 'string'), before[keys.indexOf('string')] + 1);
+}
+
+async function uncounted(page, redis) {
+  const keys = await addKeyOfEachType(redis);
+  await enter('Keys');
+  for (const key of keys) await openKey(page, key);
+  await search(page, 'absent');
+}
+
+module.exports = { groups, manyKeys, permissions, tree, uncounted, untouched, values };

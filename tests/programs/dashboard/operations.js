@@ -2,7 +2,7 @@
 const assert = require('node:assert/strict');
 const { execFileSync } = require('node:child_process');
 const fs = require('node:fs');
-const { click, confirm, exact, go, logIn, nodes, password, row, see } = require('./harness');
+const { click, confirm, exact, expectedErrors, go, logIn, nodes, password, row, see } = require('./harness');
 
 const facts = JSON.parse(process.env.FACTS);
 const SCREENS = [{ width: 390, height: 664 }, { width: 1440, height: 800 }, { width: 1280, height: 720 }];
@@ -225,4 +225,25 @@ async function backups(page, redis) {
   assert.equal(await page.getByLabel('Alerts').getByText('the backup has').count(), 0);
 }
 
-module.exports = { backups, charts, operations, outage, remedies, resize };
+async function ownNodeDies(page, redis) {
+  const [own, ...others] = nodes;
+  await redis.acl('SETUSER', 'reader', 'on', `>${password}`, '~*', '+@read');
+  redis.disconnect();
+  const known = page.waitForResponse(async (response) => response.url().endsWith('/others') && (await response.json()).length === 2);
+  await logIn('reader', password);
+  await go('Keys');
+  await known;
+  assert.equal(await page.getByText('Try another').count(), 0);
+
+  expectedErrors.push(/net::ERR_(CONNECTION_|EMPTY_RESPONSE|SOCKET_NOT_CONNECTED)/);
+  process.kill(own.pid, 'SIGKILL');
+  await see('This node is unavailable');
+  const links = page.getByRole('alert').getByRole('link');
+  assert.deepEqual(await links.allTextContents(), others.map(({ name, url }) => `${name} (${url})`));
+  await links.last().click();
+  await page.waitForURL(`${others[1].url}/#keys`);
+  await logIn('reader', password);
+  await see('Scanned all of db0.');
+}
+
+module.exports = { backups, charts, operations, outage, ownNodeDies, remedies, resize };

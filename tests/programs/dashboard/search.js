@@ -65,6 +65,7 @@ async function search(page, redis) {
   await page.goBack();
   await see('1 matching document');
 
+  await page.getByLabel('Dialect').selectOption('2');
   await run(page, '*=>[KNN 1 @v $q AS distance]', 'PARAMS 2 q "\\x00\\x00\\x40\\x40" RETURN 2 distance absent');
   await see(/^distance4$/);
   for (const [query, options, text] of [
@@ -73,6 +74,8 @@ async function search(page, redis) {
     ['*', HTML, `Unknown argument \`${HTML}\``],
     ['*', 'RETURN 1 "title', 'unbalanced quotes'],
     ['*', 'limit 0 5', 'Run it in the console.'],
+    ['nothing', '', 'No document matches.'],
+    ['*', 'WITHPAYLOADS', 'Run it in the console.'],
   ]) {
     await run(page, query, options);
     await see(text);
@@ -124,7 +127,50 @@ async function searchPermissions(page, redis) {
   assert.doesNotMatch(String(await redis.acl('LOG')), /ft\.info/i);
 
   await switchUser(redis, 'Search', '~*', '+get');
-  await see(/Cannot load the indexes: NOPERM/);
+  await see('Listing them needs the permission ft._list');
 }
 
-module.exports = { search, searchPermissions };
+async function dialects(page, redis) {
+  // Dialect 1 negates both words, and dialect 2 only the first.
+  const [first, second] = [['green apple', 'red cherry'], ['green apple']];
+  async function matches(options) {
+    await run(page, '-red apple', options);
+    await see('matching document');
+    return (await listedKeys(page)).sort();
+  }
+  await create(redis, 'fruit', 'SCHEMA t TEXT');
+  for (const text of ['red apple', 'green apple', 'red cherry']) await redis.hset(text, 't', text);
+  await enter('Search');
+  assert.deepEqual(await matches(''), first);
+  assert.deepEqual(await matches('DIALECT 2'), second);
+  await redis.config('SET', 'search-default-dialect', 2);
+  assert.deepEqual(await matches(''), second);
+  await page.getByLabel('Dialect').selectOption('1');
+  assert.deepEqual(await matches(''), first);
+}
+
+async function readOnlySearch(page, redis) {
+  for (const name of ['open', 'secret']) {
+    await create(redis, name, `PREFIX 1 ${name}: SCHEMA t TEXT`);
+    await redis.hset(`${name}:1`, 't', 'word');
+  }
+  await enter('Search');
+  // The rules of docs/search.md.
+  await switchUser(redis, 'Search', '~open:*', '+@read', '+@search', '-@write', '-@admin');
+  await see('Listing them needs the permission ft._list');
+  assert.equal(await page.getByRole('alert').count(), 0);
+  const index = page.getByRole('textbox', { name: 'Index' });
+  assert.equal(await index.count(), 1);
+  await index.fill('secret');
+  await index.press('Enter');
+  await see('NOPERM', page.locator('.key'));
+  await see('Cannot describe');
+  await index.fill('open');
+  await run(page, 'word');
+  await see('open:1');
+  await see('Ready', cell('open', 'State'));
+  const denials = (await redis.acl('LOG')).filter((entry) => /_list/i.test(entry[7]));
+  assert.deepEqual(denials.map(([, count]) => count), [1]);
+}
+
+module.exports = { dialects, readOnlySearch, search, searchPermissions };

@@ -32,7 +32,7 @@ async function documents(page, redis) {
   assert.ok(await redis.ttl('doc') > 0);
   await redis.del('doc');
   await click('Save');
-  await see('it no longer exists');
+  await see('the key no longer exists');
 
   await redis.config('RESETSTAT');
   await openKey(page, 'large');

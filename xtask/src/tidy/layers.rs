@@ -7,12 +7,20 @@ use super::Violation;
 use super::files::Text;
 use super::vocabulary::is_shipped;
 
-const CRATES: [&str; 4] = ["command", "commands", "datatypes", "server"];
+const CRATES: &[&str] = &[
+    "command-spec",
+    "coordinator",
+    "engine",
+    "handlers",
+    "keyspace",
+    "node",
+    "server",
+];
 
 /// The modules that the table lacks or invents, and the paths in shipped code that do not lead down.
 pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
     let of_crate = |name| check_crate(&format!("crates/{name}/src/"), sources);
-    CRATES.into_iter().flat_map(of_crate).collect()
+    CRATES.iter().flat_map(of_crate).collect()
 }
 
 fn check_crate(directory: &str, sources: &[Text]) -> Vec<Violation> {
@@ -119,7 +127,7 @@ mod tests {
             ("two", "use crate::one::B;"),
             ("low", "use crate::one::B;"),
         ];
-        let path = |name| format!("crates/datatypes/src/{name}.rs");
+        let path = |name| format!("crates/handlers/src/{name}.rs");
         let sources = files.map(|(name, text)| Text {
             path: path(name),
             text: text.into(),

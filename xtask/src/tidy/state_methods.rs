@@ -13,29 +13,29 @@ const FILES: &[(&str, &[&str])] = &[
     (
         "Keyspace",
         &[
-            "events.rs",
             "keyspace.rs",
-            "memory/budget.rs",
-            "memory/eviction.rs",
-            "tables/prefetch.rs",
-            "types/collection.rs",
-            "types/hash/expiry.rs",
-            "undo.rs",
-            "versions.rs",
-            "write.rs",
+            "keyspace/budget.rs",
+            "keyspace/collections.rs",
+            "keyspace/eviction.rs",
+            "keyspace/field_expiry.rs",
+            "keyspace/notify.rs",
+            "keyspace/prefetch.rs",
+            "keyspace/rollback.rs",
+            "keyspace/watch.rs",
+            "keyspace/write.rs",
+            "state/eviction.rs",
         ],
     ),
     (
         "ShardState",
         &[
-            "memory/budget.rs",
             "moves.rs",
-            "moves/pages.rs",
-            "scripts.rs",
             "snapshot.rs",
             "state.rs",
+            "state/eviction.rs",
+            "state/libraries.rs",
+            "state/trial.rs",
             "tier/spill.rs",
-            "undo/trial.rs",
         ],
     ),
 ];
@@ -43,9 +43,9 @@ const FILES: &[(&str, &[&str])] = &[
 /// The crates that may change a keyspace apart from its state.
 const MAY_CHANGE: [&str; 4] = [
     "crates/keyspace/",
-    "crates/command/",
-    "crates/datatypes/",
-    "crates/commands/",
+    "crates/command-spec/",
+    "crates/handlers/",
+    "crates/engine/",
 ];
 
 /// The inherent `impl` blocks of these types in other files, and the uses of `&mut Keyspace` in other crates.
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn only_handlers_change_a_keyspace_apart_from_its_state() {
-        let sources = ["commands", "shard"].map(|name| Text {
+        let sources = ["engine", "shard"].map(|name| Text {
             path: format!("crates/{name}/src/lib.rs"),
             text: "fn read(_: &Keyspace) {}\nfn install(_: &mut Keyspace) {}\n".into(),
         });
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn only_inherent_blocks_outside_the_listed_files_are_reported() {
         let text = "impl Keyspace {\nimpl crate::ShardState {\nimpl Deref for crate::ShardState {\nimpl Locks {\n";
-        let sources = ["write.rs", "state.rs", "locks.rs"].map(|file| Text {
+        let sources = ["keyspace.rs", "state.rs", "locks.rs"].map(|file| Text {
             path: format!("{DIRECTORY}{file}"),
             text: text.into(),
         });
@@ -117,7 +117,7 @@ mod tests {
             .map(|it| (&it.path[DIRECTORY.len()..], it.line))
             .collect();
         let expected = [
-            ("write.rs", 2),
+            ("keyspace.rs", 2),
             ("state.rs", 1),
             ("locks.rs", 1),
             ("locks.rs", 2),

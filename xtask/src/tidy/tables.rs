@@ -9,20 +9,20 @@ use super::vocabulary::is_shipped;
 /// The table of features, the ranges of command ids, and the modules that hold what only format 1 needs.
 const MAY_NAME_FORMATS: &[&str] = &[
     "crates/base/src/format.rs",
-    "crates/command/src/spec/record.rs",
+    "crates/command-spec/src/spec/record.rs",
     "/format1.rs",
 ];
 
-/// The table of connection commands in scripts, and format 1's frozen lists. The reader of a `redis.conf`
+/// The table of connection commands in scripts, and the replay of format 1. The reader of a `redis.conf`
 /// compares directives, of which `save` and `slaveof` are spelt like commands.
 const MAY_COMPARE_COMMANDS: &[&str] = &[
-    "crates/command/src/spec/record.rs",
-    "crates/commands/src/scripts/running.rs",
+    "crates/command-spec/src/spec/record.rs",
+    "crates/engine/src/scripts/running.rs",
     "crates/piccolo/src/config/directives/reader.rs",
     "/format1.rs",
 ];
 
-/// Crates that may not import `commands`, and so have no record to ask.
+/// Crates that may not import `engine`, and so have no record to ask.
 const WITHOUT_RECORDS: &[&str] = &["crates/cli/", "crates/platform/", "crates/web/"];
 
 /// The crates that leave the bytes of messages to the deterministic core, where the simulator runs them.
@@ -93,7 +93,7 @@ pub(super) fn check(sources: &[Text]) -> Vec<Violation> {
             if compares_command(line, matches_name, &commands) && !may_compare {
                 report(
                     number,
-                    "branches on a command's name: state the fact in its record (crates/command/src/spec.rs)",
+                    "branches on a command's name: state the fact in its record (crates/command-spec/src/spec.rs)",
                 );
             }
             previous = line;

@@ -26,7 +26,7 @@ const TERMS: &[(&str, &str)] = &[
 const EXEMPT: &[&str] = &[
     "crates/golden/",
     "crates/sim/",
-    "crates/commands/src/format1.rs",
+    "crates/engine/src/format1.rs",
 ];
 
 /// Every private word in Markdown prose and in the string literals of shipped code.
@@ -136,7 +136,7 @@ mod tests {
             mod tests { "a folder" }"#;
         assert_eq!(lines("crates/wal/src/a.rs", source), [3, 5]);
         assert!(lines("crates/wal/src/tests.rs", source).is_empty());
-        assert!(lines("crates/commands/src/format1.rs", source).is_empty());
+        assert!(lines("crates/engine/src/format1.rs", source).is_empty());
     }
 
     #[test]

@@ -22,6 +22,8 @@ use crate::stream::Stream;
 /// The node is silent while it counts the elements of a large collection.
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
 const LINE_BYTES_MAX: u64 = 64 << 10;
+/// The progress is updated after so much of the file, because that costs more than reading a small key.
+const PROGRESS_BYTES: u64 = 16 << 10;
 
 /// By key.
 type Payloads = BTreeMap<Vec<u8>, (Vec<u8>, Overflow)>;
@@ -183,6 +185,7 @@ fn read_file(
         is_snapshot: true,
         ..Exported::default()
     };
+    let mut shown_at = 0;
     loop {
         let mut fields = Vec::new();
         let part = file.next_part_with(|name, value| fields.push((name.to_vec(), value)))?;
@@ -222,8 +225,11 @@ fn read_file(
             Some(Part::SearchIndexes(_)) => bail!("unexpected data of Redis's query engine"),
             Some(Part::MemberTtls(..)) => bail!("unexpected data of KeyDB"),
         }
-        progress.read(exported.tally.keys);
-        progress.show(&exported.tally);
+        if file.offset() >= shown_at + PROGRESS_BYTES {
+            shown_at = file.offset();
+            progress.read(exported.tally.keys);
+            progress.show(&exported.tally);
+        }
     }
     if let Some(out) = converted {
         out.finish()?;

@@ -10,13 +10,12 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, anyhow, bail};
 use base::{DbSet, varint};
-use rdb::{Foreign, TypeTag};
+use rdb::Foreign;
 use resp::Value;
 use resp::client::request;
 
 use super::clocks::Clocks;
 use super::position::Position;
-use super::types::TargetTypes;
 use super::window::Scale;
 use super::{Side, databases};
 use crate::control::{Target, refused};
@@ -111,7 +110,6 @@ pub(super) struct Batches<'s> {
     /// How many databases the target had at the start.
     pub(super) db_count: u64,
     pub(super) clocks: Clocks,
-    types: TargetTypes<'s>,
     /// As of the last reply.
     pub(super) shards: Vec<ShardState>,
     /// The batch is the last one of an earlier run, which only some shards have. It keeps its number, so that those ignore it.
@@ -139,7 +137,6 @@ impl<'s> Batches<'s> {
             stop,
             db_count: Side::Target.of(databases::count(&mut link))?,
             clocks: Side::Target.of(Clocks::compare(&mut link))?,
-            types: TargetTypes::new(stop),
             link,
             name,
             token: format!("{token:016x}"),
@@ -177,22 +174,13 @@ impl<'s> Batches<'s> {
             .fold(DbSet::default(), |all, shard| all | shard.foreign)
     }
 
-    /// Why the target cannot store a value with this tag, if it cannot.
-    pub(super) fn type_refusal(&mut self, key: &[u8], tag: TypeTag) -> Result<Option<Foreign>> {
-        Side::Target.of(self.types.refusal(&mut self.link, key, tag))
-    }
-
-    /// Whether the target can now store a type that was left out of an earlier snapshot.
-    pub(super) fn has_new_types(&mut self) -> Result<bool> {
+    /// Whether an earlier snapshot left out a type that this version has, as an import into an older release does.
+    pub(super) fn has_new_types(&self) -> bool {
         let refusals = self.refusals();
-        for tag in values::TYPES.iter().map(|it| it.rdb_tag) {
-            if let Some((_, key)) = refusals.get(&Foreign::from(tag).to_string())
-                && self.type_refusal(key, tag)?.is_none()
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let mut names = extension_types::TYPES
+            .iter()
+            .map(|it| Foreign::from(it.rdb_tag).to_string());
+        names.any(|name| refusals.contains_key(&name))
     }
 
     /// Fences every other importer.

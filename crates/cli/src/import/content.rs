@@ -67,7 +67,10 @@ impl Content {
                 }
             }
             Value::Tagged(value) => {
-                add(sum, values::from_rdb(value, usize::MAX)?.comparable())?;
+                add(
+                    sum,
+                    extension_types::from_rdb(value, usize::MAX)?.comparable(),
+                )?;
             }
             Value::Stream(stream) => {
                 let (mut group, mut consumer, groups) =

@@ -62,7 +62,12 @@ pub(super) fn arguments(info: &Value) -> Option<Words> {
                 push_counted(&mut args, b"PREFIX", words(value)?);
                 continue;
             }
-            b"indexes_all" if word(value)? == b"false" => continue,
+            b"indexes_all" => {
+                if word(value)? == b"true" {
+                    args.extend([b"INDEXALL".into(), b"ENABLE".into()]);
+                }
+                continue;
+            }
             b"key_type" => b"ON".into(),
             name => (name.strip_prefix(b"default_").unwrap_or(name)).to_ascii_uppercase(),
         };

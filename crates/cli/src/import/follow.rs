@@ -227,7 +227,7 @@ impl<'s> Follower<'s> {
         if has_new_databases {
             progress::note("the target now has more databases: loading a new snapshot");
         }
-        let has_new_types = replay.batches.has_new_types()?;
+        let has_new_types = replay.batches.has_new_types();
         if has_new_types {
             progress::note("the target now has more value types: loading a new snapshot");
         }

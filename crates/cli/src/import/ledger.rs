@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, Result, anyhow};
 use resp::Value;
-use resp::client::request;
 use tempfile::SpooledTempFile;
 
 use super::clocks::{Clocks, EARLY_KEYS};
 use super::memory::{Evictions, UNSETTLED};
+use super::presence;
 use super::verify::TOLERANCE_MILLIS;
 use crate::bench::thousands;
 use crate::control::Target;
@@ -135,12 +135,10 @@ fn exist(
     db: u64,
     records: &[Record],
 ) -> Result<Vec<Value>> {
-    let (mut bytes, mut patience) = (Vec::new(), Patience::new(stop));
-    for record in records {
-        request(&mut bytes, &[b"EXISTS", &record.key]);
-    }
+    let keys = Vec::from_iter(records.iter().map(|it| &it.key[..]));
+    let mut patience = Patience::new(stop);
     loop {
-        let replies = link.ask(db, &bytes, records.len())?.replies;
+        let replies = presence::exist(link, db, &keys)?;
         let retryable = replies.iter().find_map(|reply| match reply {
             Value::Error(text) if may_pass(text) || text.starts_with("UNCERTAIN") => Some(text),
             _ => None,

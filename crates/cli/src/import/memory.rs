@@ -6,7 +6,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use base::Feature;
 use resp::Value;
 use resp::client::request;
 
@@ -92,7 +91,7 @@ impl Counters {
 
 /// The evictions since [`Evictions::watch`].
 pub(super) struct Evicted {
-    /// `None` if unknown: before format 4, for a restricted user, or after slots have moved.
+    /// `None` if unknown: for a restricted user, or after slots have moved.
     pub(super) count: Option<u64>,
     /// Whether they may include a key that was written meanwhile.
     pub(super) has_new_keys: bool,
@@ -122,16 +121,13 @@ impl<'s> Evictions<'s> {
             could_evict: false,
             node_start: None,
         };
-        let format = Feature::ImportEvictions.first_format().number();
-        if it.status()?.cluster.format >= Some(format.into()) {
-            it.start = it.counters()?;
-        }
+        it.start = it.counters()?;
         it.could_evict = it.are_possible()?;
         it.node_start = it.info("stats")?.remove("evicted_keys");
         Ok(it)
     }
 
-    /// Whether the target has [`Feature::ImportEvictions`].
+    /// Whether the target counts the evictions for this user.
     pub(super) fn are_counted(&self) -> bool {
         self.start.is_some()
     }

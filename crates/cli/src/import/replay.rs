@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use base::{Db, DbSet, fnv1a};
-use rdb::{File, Foreign, Overflow, Part, SearchIndexes, TypeTag};
+use rdb::{File, Overflow, Part, SearchIndexes};
 
 use super::batches::Batches;
 use super::clocks::{self, EARLY_FIELDS, EARLY_KEYS};
@@ -173,7 +173,7 @@ impl<'s> Replay<'s> {
         if !Side::Target.of(waited)? {
             self.batches.refuse(UNSETTLED, target.as_bytes());
         } else if !self.can_settle && Side::Target.of(evictions.are_seen_by_node())? {
-            let reason = "any keys that the target evicted (it counts them from format 4 on)";
+            let reason = "any keys that the target evicted (it could not count them)";
             self.batches.refuse(reason, target.as_bytes());
         }
         Ok(())
@@ -225,7 +225,7 @@ impl<'s> Replay<'s> {
                 Part::Entry(entry) if entry.db >= self.batches.db_count => {
                     self.batches.refuse_database(&entry.key);
                 }
-                Part::Entry(entry) => match self.storable(&entry.key, entry.value)? {
+                Part::Entry(entry) => match entry.value.and_then(super::types::storable) {
                     Err(foreign) => self.batches.refuse(&foreign.to_string(), &entry.key),
                     Ok(value) => {
                         let (key, overflow) = (&entry.key, &entry.overflow);
@@ -251,18 +251,6 @@ impl<'s> Replay<'s> {
         if let Some(gap) = gap {
             self.position.unused.remove(gap.name());
         }
-    }
-
-    /// The value, unless the target lacks its type.
-    fn storable(
-        &mut self,
-        key: &[u8],
-        value: Result<Vec<u8>, Foreign>,
-    ) -> Result<Result<Vec<u8>, Foreign>> {
-        Ok(match value.as_deref().ok().and_then(TypeTag::of) {
-            Some(tag) => self.batches.type_refusal(key, tag)?.map_or(value, Err),
-            None => value,
-        })
     }
 
     /// Counts a key of a snapshot as stored, expired or lost.

@@ -135,7 +135,7 @@ impl<'c, V: FnMut(&[&[u8]]) -> Visited> Commands<'c, V> {
                     None => Ok(()),
                 })
             }
-            Value::Tagged(value) => values::from_rdb(value, usize::MAX)?
+            Value::Tagged(value) => extension_types::from_rdb(value, usize::MAX)?
                 .write_commands(COMMAND_BYTES, &mut |name, args| {
                     self.emit(name, args, "", &[])
                 }),

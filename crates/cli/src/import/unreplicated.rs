@@ -50,7 +50,7 @@ impl Gap {
 
     /// For a value in RDB encoding.
     pub(super) fn of_value(value: &[u8]) -> Option<Gap> {
-        let name = values::by_tag(TypeTag::of(value)?)?.name;
+        let name = extension_types::by_tag(TypeTag::of(value)?)?.name;
         Some(Gap::VectorSets).filter(|it| it.name() == name)
     }
 

@@ -16,10 +16,9 @@ use super::ledger::{Ledger, Record};
 use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
-use super::types::TargetTypes;
 use super::verify::{Found, MISSING, Reader, now_millis};
 use super::window::Scale;
-use super::{News, Side, databases, dumps};
+use super::{News, Side, databases, dumps, presence};
 use crate::control::{Target, refused};
 use crate::link::{Link, Patience, may_pass};
 use crate::progress;
@@ -72,7 +71,6 @@ pub(super) struct Worker<'s> {
     /// How many databases the target has.
     databases: u64,
     clocks: Clocks,
-    types: TargetTypes<'s>,
     /// For the ledger: the keys of the current piece that the target has.
     records: Vec<Record>,
 }
@@ -109,7 +107,6 @@ impl<'s> Worker<'s> {
         Ok(Worker {
             databases: databases::count(&mut link)?,
             clocks: Clocks::compare(&mut link)?,
-            types: TargetTypes::new(stop),
             records: Vec::new(),
             target: link,
             address: target,
@@ -246,15 +243,8 @@ impl<'s> Worker<'s> {
 
     /// Takes out those whose keys the target has.
     fn take_present(&mut self, db: u64, items: &mut Vec<Item>) -> Result<Vec<Item>> {
-        let mut bytes = Vec::new();
-        for item in &*items {
-            request(&mut bytes, &[b"EXISTS", &item.key]);
-        }
-        let mut replies = self
-            .target
-            .ask(db, &bytes, items.len())?
-            .replies
-            .into_iter();
+        let keys = Vec::from_iter(items.iter().map(|item| &item.key[..]));
+        let mut replies = presence::exist(&mut self.target, db, &keys)?.into_iter();
         let is_present = |_: &mut Item| replies.next() == Some(Value::Integer(1));
         Ok(items.extract_if(.., is_present).collect())
     }
@@ -264,7 +254,11 @@ impl<'s> Worker<'s> {
         if items.is_empty() {
             return Ok(());
         }
-        let records = Vec::from_iter(items.iter().map(|it| it.record(db, 0, self.clocks)));
+        let records = Vec::from_iter(
+            items
+                .iter()
+                .map(|it| it.record(db, it.key.clone(), 0, self.clocks)),
+        );
         let (keys, ours): (Vec<_>, Vec<_>) = items.into_iter().map(Item::into_found).unzip();
         let differences = self.reader()?.differences(db, &keys, &ours)?;
         for (record, difference) in records.into_iter().zip(differences) {
@@ -277,11 +271,12 @@ impl<'s> Worker<'s> {
         Ok(())
     }
 
-    /// Counts a key that the target has accepted.
-    fn note_stored(&mut self, db: u64, item: &Item, tally: &mut Tally) {
-        let record = item.record(db, item.size_bytes(), self.clocks);
+    /// Counts a key that the target has accepted, and takes its name out of `item`.
+    fn note_stored(&mut self, db: u64, item: &mut Item, tally: &mut Tally) {
+        let key = std::mem::take(&mut item.key);
+        let record = item.record(db, key, item.size_bytes(), self.clocks);
         if self.clocks.has_early_fields(item.value()) && !self.clocks.is_early(record.ends_at) {
-            tally.refuse(EARLY_FIELDS, &item.key);
+            tally.refuse(EARLY_FIELDS, &record.key);
         }
         tally.add_key(item.size_bytes());
         self.records.push(record);
@@ -373,33 +368,27 @@ impl<'s> Worker<'s> {
         Ok(Err(Setback::Disturbed))
     }
 
-    /// Returns the items whose types the target has, and reports the others.
-    fn storable(&mut self, items: Vec<Item>, tally: &mut Tally) -> Result<Vec<Item>> {
-        let mut storable = Vec::with_capacity(items.len());
-        for item in items {
-            if let Some(tag) = TypeTag::of(item.value())
-                && let Some(foreign) = self.types.refusal(&mut self.target, &item.key, tag)?
-            {
-                tally.refuse(&foreign.to_string(), &item.key);
-            } else {
-                storable.push(item);
-            }
-        }
-        Ok(storable)
+    /// Removes and reports the items whose types this version lacks.
+    fn keep_storable(items: &mut Vec<Item>, tally: &mut Tally) {
+        items.retain(|item| {
+            let foreign = TypeTag::of(item.value()).and_then(super::types::refusal);
+            let refused = foreign.map(|it| tally.refuse(&it.to_string(), &item.key));
+            refused.is_none()
+        });
     }
 
     /// Restores keys, those that are not taken again and again.
-    fn restore(&mut self, db: u64, items: Vec<Item>, tally: &mut Tally) -> Result<()> {
-        let mut items = self.storable(items, tally)?;
+    fn restore(&mut self, db: u64, mut items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+        Self::keep_storable(&mut items, tally);
         let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
         if !self.replace {
             present = self.take_present(db, &mut items)?;
         }
-        for item in
+        for mut item in
             Vec::from_iter(items.extract_if(.., |item| is_large(item.value(), &item.overflow)))
         {
             match self.stage(db, &item)? {
-                Ok(true) => self.note_stored(db, &item, tally),
+                Ok(true) => self.note_stored(db, &mut item, tally),
                 Ok(false) => present.push(item),
                 Err(_) if item.ends_at(self.clocks) <= self.clocks.now() => tally.expired += 1,
                 // RESTORE needs other permissions, and may cross `maxmemory`.
@@ -532,12 +521,12 @@ impl Item {
         clocks::end_of(expires_at, self.value())
     }
 
-    fn record(&self, db: u64, bytes: usize, clocks: Clocks) -> Record {
+    fn record(&self, db: u64, key: Vec<u8>, bytes: usize, clocks: Clocks) -> Record {
         Record {
             db,
             ends_at: self.ends_at(clocks),
             bytes: bytes as u64,
-            key: self.key.clone(),
+            key,
         }
     }
 
@@ -552,15 +541,17 @@ impl Item {
         if self.has_expired(clocks) {
             return false;
         }
-        let ttl = ttl.to_string();
-        let mut args: Vec<&[u8]> = vec![b"RESTORE", &self.key, ttl.as_bytes(), &self.payload];
-        if is_absolute {
-            args.push(b"ABSTTL");
+        let mut digits = core::fmt::NumBuffer::new();
+        let ttl = ttl.format_into(&mut digits).as_bytes();
+        let (mut args, mut len) = (
+            [&b"RESTORE"[..], &self.key, ttl, &self.payload, b"", b""],
+            4,
+        );
+        for (option, is_set) in [("ABSTTL", is_absolute), ("REPLACE", replace)] {
+            args[len] = option.as_bytes();
+            len += usize::from(is_set);
         }
-        if replace {
-            args.push(b"REPLACE");
-        }
-        request(out, &args);
+        request(out, &args[..len]);
         true
     }
 }

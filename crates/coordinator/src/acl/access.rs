@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use commands::permission::{Denied, refused_option};
-use commands::{Command, Flags, Reply, Spec};
+use engine::permission::{Denied, refused_option};
+use engine::{Command, Flags, Reply, Spec};
 
 use super::{User, Users};
 use crate::refusals::text;
 
-/// See the module.
+/// The authentication state and permissions of one connection.
 pub struct Access {
     user: Arc<User>,
     /// The [`Users::version`] at which `user` was looked up.
     version: u64,
     authenticated: bool,
     unrestricted: bool,
-    /// See [`Access::note_probe`].
+    /// The client probes commands to detect the server type, so its `SENTINEL` calls are checked strictly; see [`Access::note_probe`].
     probes: bool,
     denial: Option<Box<Denial>>,
 }
@@ -25,7 +25,7 @@ pub struct Access {
 pub struct Denial {
     /// `command`, `key` or `channel`.
     pub reason: &'static str,
-    /// Its name.
+    /// The name of the denied command, key or channel.
     pub object: Vec<u8>,
 }
 
@@ -41,7 +41,7 @@ pub struct Refused {
 impl Refused {
     /// `None` if the call is allowed; `spec` is the result of [`Spec::check`].
     pub fn of(user: &User, spec: &'static Spec, args: &[&[u8]]) -> Option<Refused> {
-        if let Some(last) = commands::with_one_destination(spec, args)
+        if let Some(last) = engine::with_one_destination(spec, args)
             && let Some(refused) = Refused::of(user, spec, &last)
         {
             return Some(refused);
@@ -87,18 +87,18 @@ impl Access {
         }
     }
 
-    /// The client tries commands to learn what kind of server this is, and would take a reply to `SENTINEL` for proof of a Sentinel.
-    /// Other clients keep that command under `-@admin` and `-@dangerous`.
+    /// Records that the client probes commands to detect the server type, and would take a reply to `SENTINEL` as proof of a Sentinel. Its
+    /// `SENTINEL` calls are then checked strictly. Other clients may use that command even if their user has `-@admin` or `-@dangerous`.
     pub fn note_probe(&mut self) {
         self.probes = true;
     }
 
-    /// The user.
+    /// The connection's current user.
     pub fn user(&self) -> &User {
         &self.user
     }
 
-    /// The same, for a call that outlasts the round.
+    /// A shared handle to the current user, for a call that outlasts this pass over the connection's input.
     pub fn shared_user(&self) -> Arc<User> {
         Arc::clone(&self.user)
     }
@@ -113,7 +113,7 @@ impl Access {
         self.unrestricted
     }
 
-    /// For a client within the node's own process, which stays the default user and needs no password.
+    /// Authenticates an in-process client as the default user, without a password.
     pub fn waive_password(&mut self) {
         self.authenticated = true;
     }
@@ -128,7 +128,7 @@ impl Access {
         true
     }
 
-    /// Picks up changes of the user; call it before each round. Returns false if the user was deleted.
+    /// Picks up changes of the user; call it before each pass over the connection's input. Returns false if the user was deleted.
     #[inline]
     pub fn refresh(&mut self, users: &Users) -> bool {
         // Read before the lookup, so that no change in between is missed.
@@ -171,24 +171,26 @@ impl Access {
             if !self.probes && self.user.may_discover(spec) {
                 return Ok(());
             }
-            // StackExchange.Redis begins with CONFIG GET, which no Sentinel has.
+            // A denied admin command also marks the client as probing (see `note_probe`): StackExchange.Redis begins with CONFIG GET, which
+            // a client that expects a Sentinel would not send.
             self.probes |= spec.flags.contains(Flags::ADMIN);
             self.denial = refused.denial.map(Box::new);
             Err(refused.reply)
         })
     }
 
-    /// The last denial, once.
+    /// Takes the denial of the last failed check.
     pub fn take_denial(&mut self) -> Option<Box<Denial>> {
         self.denial.take()
     }
 
-    /// For a restricted user's script: the command that wraps it, and the permissions by which every replica checks its calls.
+    /// If a restricted user calls a script, returns the internal command to wrap the call in, and the user's encoded permissions. Every
+    /// replica checks the script's calls against those.
     #[inline(always)]
     pub(crate) fn guard(&self, command: &Command) -> Option<(&'static Command, Vec<u8>)> {
         if self.unrestricted {
             return None;
         }
-        Some((commands::guard_of(command)?, self.user.encode_permissions()))
+        Some((engine::guard_of(command)?, self.user.encode_permissions()))
     }
 }

@@ -1,16 +1,16 @@
 //! The commands that a selector allows.
 //!
-//! They follow from a list of rules, each of which turns commands on or off: `+@all -@dangerous +config|get`. A rule
+//! The set follows from a list of rules, which turn commands on or off: `+@all -@dangerous +config|get`. A rule
 //! replaces earlier ones for the same command or category, as in Redis 8.8; `+@all` and `-@all` replace all.
 
 use std::collections::BTreeMap;
 
-use commands::permission::{AllowedCommands, Exception};
-use commands::{Categories, Spec};
+use engine::permission::{AllowedCommands, Exception};
+use engine::{Categories, Spec};
 
 use super::user::UserError;
 
-/// All commands, each followed by its subcommands; a command is known by its place here.
+/// All commands, each followed by its subcommands. A command is identified by its index in this list.
 #[derive(Debug)]
 pub struct Catalog {
     specs: Vec<&'static Spec>,
@@ -29,24 +29,24 @@ impl Eq for Catalog {}
 impl Catalog {
     /// The data commands, and those that the front end runs itself.
     pub fn new(local: impl Iterator<Item = &'static Spec>) -> Catalog {
-        let of_data = commands::COMMANDS.iter().map(|command| &command.spec);
+        let of_data = engine::COMMANDS.iter().map(|command| &command.spec);
         let specs: Vec<&'static Spec> = of_data
             .chain(local)
             .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
             .collect();
-        let places = specs.iter().enumerate();
+        let indexes = specs.iter().enumerate();
         Catalog {
-            by_name: places.map(|(place, spec)| (spec.name, place)).collect(),
+            by_name: indexes.map(|(index, spec)| (spec.name, index)).collect(),
             specs,
         }
     }
 
-    /// The command of that name, in any case; that of a subcommand is `config|get`.
+    /// Looks up a command, ignoring case. A subcommand is named like `config|get`.
     pub fn by_name(&self, name: &[u8]) -> Option<&'static Spec> {
-        self.place_of(name).map(|place| self.specs[place])
+        self.index_of(name).map(|index| self.specs[index])
     }
 
-    fn place_of(&self, name: &[u8]) -> Option<usize> {
+    fn index_of(&self, name: &[u8]) -> Option<usize> {
         let name = std::str::from_utf8(name).ok()?.to_ascii_lowercase();
         self.by_name.get(&*name).copied()
     }
@@ -60,31 +60,31 @@ impl Catalog {
     }
 }
 
-/// A set of commands, by their places.
+/// A bit set of commands, by their indexes in the [`Catalog`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Places(Vec<u64>);
+struct CommandSet(Vec<u64>);
 
-impl Places {
-    fn of(catalog: &Catalog, member: impl Fn(usize, &Spec) -> bool) -> Places {
-        let mut places = Places(vec![0; catalog.specs.len().div_ceil(64)]);
-        for (place, spec) in catalog.specs.iter().enumerate() {
-            if member(place, spec) {
-                places.set(place, true);
+impl CommandSet {
+    fn of(catalog: &Catalog, member: impl Fn(usize, &Spec) -> bool) -> CommandSet {
+        let mut indexes = CommandSet(vec![0; catalog.specs.len().div_ceil(64)]);
+        for (index, spec) in catalog.specs.iter().enumerate() {
+            if member(index, spec) {
+                indexes.set(index, true);
             }
         }
-        places
+        indexes
     }
 
-    fn set(&mut self, place: usize, there: bool) {
-        let bit = 1 << (place % 64);
-        match there {
-            true => self.0[place / 64] |= bit,
-            false => self.0[place / 64] &= !bit,
+    fn set(&mut self, index: usize, is_member: bool) {
+        let bit = 1 << (index % 64);
+        match is_member {
+            true => self.0[index / 64] |= bit,
+            false => self.0[index / 64] &= !bit,
         }
     }
 
-    fn has(&self, place: usize) -> bool {
-        self.0[place / 64] & 1 << (place % 64) != 0
+    fn has(&self, index: usize) -> bool {
+        self.0[index / 64] & 1 << (index % 64) != 0
     }
 }
 
@@ -92,23 +92,23 @@ impl Places {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
     allow: bool,
-    /// What stands after the sign.
+    /// The text after the `+` or `-`.
     name: String,
-    /// What it decides.
-    decides: Places,
-    /// Only with that first argument: `+select|0`.
+    /// The commands that the rule applies to.
+    commands: CommandSet,
+    /// Restricts the rule to calls with this first argument, as in `+select|0`.
     first_arg: Option<Vec<u8>>,
 }
 
-/// See the module.
+/// A selector's command rules, and the set of commands derived from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Allowed {
     pub(super) catalog: &'static Catalog,
-    /// What holds before any rule: `+@all` or `-@all`.
+    /// The default before any rule: `+@all` or `-@all`.
     all: bool,
     rules: Vec<Rule>,
-    /// What follows from them.
-    commands: Places,
+    /// The allowed commands, derived from the rules.
+    commands: CommandSet,
     first_args: Vec<(usize, Vec<u8>)>,
 }
 
@@ -119,21 +119,21 @@ impl Allowed {
             catalog,
             all,
             rules: Vec::new(),
-            commands: Places::of(catalog, |_, _| all),
+            commands: CommandSet::of(catalog, |_, _| all),
             first_args: Vec::new(),
         }
     }
 
-    /// Whether every command is allowed, and will be.
+    /// Whether every command is allowed, including those of future versions.
     pub(super) fn is_all(&self) -> bool {
         self.all && self.rules.iter().all(|rule| rule.allow)
     }
 
     /// Whether the command would be allowed without the rules for `@admin` and `@dangerous`.
     pub(super) fn allows_if_harmless(&self, spec: &Spec) -> bool {
-        self.catalog.by_name.get(spec.name).is_some_and(|place| {
+        self.catalog.by_name.get(spec.name).is_some_and(|index| {
             let counts = |rule: &&Rule| {
-                rule.decides.has(*place) && !["@admin", "@dangerous"].contains(&&*rule.name)
+                rule.commands.has(*index) && !["@admin", "@dangerous"].contains(&&*rule.name)
             };
             self.rules
                 .iter()
@@ -151,24 +151,24 @@ impl Allowed {
             }
             let category =
                 Categories::by_name(category.as_bytes()).ok_or(UserError::UnknownCommand)?;
-            let decides = Places::of(self.catalog, |_, spec| {
+            let commands = CommandSet::of(self.catalog, |_, spec| {
                 spec.acl_categories().contains(category)
             });
-            self.add(allow, name, decides, None);
+            self.add(allow, name, commands, None);
             return Ok(());
         }
-        if let Some(place) = self.catalog.place_of(name.as_bytes()) {
-            let last = place + self.catalog.specs[place].subcommands.len();
-            let decides = Places::of(self.catalog, |other, _| (place..=last).contains(&other));
-            self.add(allow, name, decides, None);
+        if let Some(index) = self.catalog.index_of(name.as_bytes()) {
+            let last = index + self.catalog.specs[index].subcommands.len();
+            let commands = CommandSet::of(self.catalog, |other, _| (index..=last).contains(&other));
+            self.add(allow, name, commands, None);
             return Ok(());
         }
         let (command, first_arg) = name.rsplit_once('|').ok_or(UserError::UnknownCommand)?;
-        let place = self
+        let index = self
             .catalog
-            .place_of(command.as_bytes())
+            .index_of(command.as_bytes())
             .ok_or(UserError::UnknownCommand)?;
-        let spec = self.catalog.specs[place];
+        let spec = self.catalog.specs[index];
         if !allow || !spec.subcommands.is_empty() {
             return Err(UserError::UnknownCommand);
         }
@@ -178,20 +178,21 @@ impl Allowed {
         if first_arg.is_empty() {
             return Err(UserError::Syntax);
         }
-        let decides = Places::of(self.catalog, |other, _| other == place);
+        let commands = CommandSet::of(self.catalog, |other, _| other == index);
         let first_arg = first_arg.to_ascii_lowercase().into_bytes();
-        self.add(allow, name, decides, Some(first_arg));
+        self.add(allow, name, commands, Some(first_arg));
         Ok(())
     }
 
-    fn add(&mut self, allow: bool, name: &str, decides: Places, first_arg: Option<Vec<u8>>) {
+    fn add(&mut self, allow: bool, name: &str, commands: CommandSet, first_arg: Option<Vec<u8>>) {
         let rule = Rule {
             allow,
             name: name.to_ascii_lowercase(),
-            decides,
+            commands,
             first_arg,
         };
-        // Other rules stay even if they change nothing: tools compare the rules that they set with those listed.
+        // Drop only earlier rules for the same name or its subcommands. Others stay even if they have no effect, because tools compare the
+        // rules that they set with those that `ACL LIST` shows.
         let is_replaced = |name: &str| {
             let rest = name.strip_prefix(&rule.name);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -201,37 +202,37 @@ impl Allowed {
         self.derive();
     }
 
-    /// Makes anew what follows from the rules.
+    /// Recomputes the allowed commands from the rules.
     fn derive(&mut self) {
-        self.commands = Places::of(self.catalog, |_, _| self.all);
+        self.commands = CommandSet::of(self.catalog, |_, _| self.all);
         self.first_args.clear();
         for rule in &self.rules {
-            for place in (0..self.catalog.specs.len()).filter(|place| rule.decides.has(*place)) {
+            for index in (0..self.catalog.specs.len()).filter(|index| rule.commands.has(*index)) {
                 match &rule.first_arg {
                     None => {
-                        self.commands.set(place, rule.allow);
-                        self.first_args.retain(|(of, _)| *of != place);
+                        self.commands.set(index, rule.allow);
+                        self.first_args.retain(|(of, _)| *of != index);
                     }
-                    Some(_) if self.commands.has(place) => {}
-                    Some(first_arg) => self.first_args.push((place, first_arg.clone())),
+                    Some(_) if self.commands.has(index) => {}
+                    Some(first_arg) => self.first_args.push((index, first_arg.clone())),
                 }
             }
         }
     }
 
-    /// The commands themselves, without the rules.
+    /// The allowed commands, in the form that permission checks use.
     pub(super) fn commands(&self) -> AllowedCommands {
         let mut exceptions: Vec<Exception> = Vec::new();
-        let mut place = 0;
-        while let Some(spec) = self.catalog.specs.get(place) {
-            let itself = self.commands.has(place);
-            let subcommands = place + 1..=place + spec.subcommands.len();
+        let mut index = 0;
+        while let Some(spec) = self.catalog.specs.get(index) {
+            let itself = self.commands.has(index);
+            let subcommands = index + 1..=index + spec.subcommands.len();
             let differ = subcommands
                 .clone()
-                .filter(|place| self.commands.has(*place) != itself)
-                .filter_map(|place| self.catalog.specs[place].name.split_once('|'))
+                .filter(|index| self.commands.has(*index) != itself)
+                .filter_map(|index| self.catalog.specs[index].name.split_once('|'))
                 .map(|(_, name)| name.as_bytes().to_vec());
-            let first_args = self.first_args.iter().filter(|(of, _)| *of == place);
+            let first_args = self.first_args.iter().filter(|(of, _)| *of == index);
             let but_with: Vec<Vec<u8>> = differ
                 .chain(first_args.map(|(_, arg)| arg.clone()))
                 .collect();
@@ -242,7 +243,7 @@ impl Allowed {
                     but_with,
                 });
             }
-            place = subcommands.end() + 1;
+            index = subcommands.end() + 1;
         }
         exceptions.sort_by(|one, other| one.name.cmp(&other.name));
         AllowedCommands {
@@ -251,7 +252,7 @@ impl Allowed {
         }
     }
 
-    /// The rules.
+    /// The rules as `ACL LIST` shows them.
     pub(super) fn describe(&self) -> String {
         let mut text = if self.all { "+@all" } else { "-@all" }.to_owned();
         for rule in &self.rules {

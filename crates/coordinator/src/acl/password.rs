@@ -10,28 +10,28 @@ use subtle::ConstantTimeEq;
 pub struct Password([u8; 32]);
 
 impl Password {
-    /// None for the empty one, which stands for no password.
+    /// Hashes a password. Returns `None` for the empty string, which means no password.
     pub fn of(password: &[u8]) -> Option<Password> {
         (!password.is_empty()).then(|| Password::digest_of(password))
     }
 
-    /// Of whatever is given, the empty one too.
+    /// Hashes any password, including the empty one.
     pub fn digest_of(password: &[u8]) -> Password {
         Password(Sha256::digest(password).into())
     }
 
-    /// Whether it is that one. The time that this takes tells nothing of it.
+    /// Compares with a plain-text password in constant time.
     pub fn is(&self, password: &[u8]) -> bool {
         let digest: [u8; 32] = Sha256::digest(password).into();
         self.0.ct_eq(&digest).into()
     }
 
-    /// The digest itself.
+    /// The raw SHA-256 bytes.
     pub fn digest(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// As settings keep it.
+    /// The text form stored in the settings.
     pub fn text(&self) -> String {
         let mut text = String::from("#");
         for byte in self.0 {
@@ -40,7 +40,7 @@ impl Password {
         text
     }
 
-    /// What [`Password::text`] gave; none for the empty text. What cannot be read is a password that nobody has.
+    /// Parses the output of [`Password::text`]. Returns `None` for empty text. Malformed text yields a digest that no password matches.
     pub fn of_text(text: &[u8]) -> Option<Password> {
         if text.is_empty() {
             return None;

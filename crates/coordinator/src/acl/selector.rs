@@ -1,6 +1,6 @@
-//! What a selector allows: commands, keys and channels.
+//! An ACL selector: a set of allowed commands, keys and channels.
 
-use commands::permission::{KeyPattern, Permission};
+use engine::permission::{KeyPattern, Permission};
 
 use super::allowed::{Allowed, Catalog};
 use super::user::UserError;
@@ -8,13 +8,13 @@ use super::user::UserError;
 /// Commands, on keys and channels that match a pattern. See [`super`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selector {
-    /// The rules that its commands follow from.
+    /// The command rules.
     pub(super) allowed: Allowed,
     permission: Permission,
 }
 
 impl Selector {
-    /// One that allows nothing but, if wanted, all channels.
+    /// Creates a selector that allows no commands and no keys, and all channels if `all_channels` is set.
     pub(super) fn new(all_channels: bool, catalog: &'static Catalog) -> Selector {
         let allowed = Allowed::all(false, catalog);
         Selector {
@@ -31,7 +31,7 @@ impl Selector {
         self.allowed.catalog
     }
 
-    /// Whether it allows whatever there is and will be.
+    /// Whether the selector allows all commands, keys and channels.
     pub(super) fn is_unrestricted(&self) -> bool {
         self.allowed.is_all()
             && self.permission.keys.is_none()
@@ -48,7 +48,7 @@ impl Selector {
             _ if is("resetchannels") => self.permission.channels = Some(Vec::new()),
             _ if is("allcommands") => self.allow(Allowed::all(true, self.catalog())),
             _ if is("nocommands") => self.allow(Allowed::all(false, self.catalog())),
-            // Valkey lists it for every user without restrictions on databases.
+            // Accepted and ignored: Valkey lists `alldbs` for every user without restrictions on databases.
             _ if is("alldbs") => {}
             [b'd' | b'D', b'b' | b'B', b'=', ..] => return Err(UserError::Databases),
             _ if is("resetdbs") => return Err(UserError::Databases),
@@ -108,17 +108,17 @@ impl Selector {
         self.allowed = allowed;
     }
 
-    /// What it allows.
+    /// The permissions that result from the rules.
     pub(super) fn permission(&self) -> &Permission {
         &self.permission
     }
 
-    /// Its rules for commands.
+    /// The command rules, as `ACL GETUSER` shows them.
     pub fn describe_commands(&self) -> String {
         self.allowed.describe()
     }
 
-    /// Its rules for keys.
+    /// The key rules, as `ACL GETUSER` shows them.
     pub fn describe_keys(&self) -> Vec<u8> {
         let Some(patterns) = &self.permission.keys else {
             return b"~*".to_vec();
@@ -134,7 +134,7 @@ impl Selector {
         words.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// Its rules for channels.
+    /// The channel rules, as `ACL GETUSER` shows them.
     pub fn describe_channels(&self) -> Vec<u8> {
         let Some(patterns) = &self.permission.channels else {
             return b"&*".to_vec();
@@ -143,7 +143,7 @@ impl Selector {
         words.collect::<Vec<_>>().join(&b' ')
     }
 
-    /// The rules that make it of one that allows nothing.
+    /// The rules that recreate this selector from an empty one.
     pub(super) fn describe(&self) -> Vec<u8> {
         let mut words = Vec::new();
         let keys = self.describe_keys();
@@ -162,7 +162,7 @@ impl Selector {
     }
 }
 
-/// A pattern stands between others, so it has no spaces.
+/// Rejects a pattern with whitespace, because stored rules are separated by spaces.
 fn checked(pattern: &[u8]) -> Result<&[u8], UserError> {
     let is_plain = |byte: &u8| !byte.is_ascii_whitespace() && *byte != 0 && *byte != 0x0b;
     match pattern.iter().all(is_plain) {

@@ -1,23 +1,23 @@
-//! One user, and the rules that make it.
+//! An ACL user, and the `ACL SETUSER` rules that define it.
 
-use commands::Spec;
-use commands::permission::{self, Denied, Permission};
+use engine::Spec;
+use engine::permission::{self, Denied, Permission};
 use thiserror::Error;
 
 use super::selector::Selector;
 use super::{Catalog, Password};
 
-/// A user; see [`super`].
+/// A name with passwords and selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     name: String,
     enabled: bool,
-    /// Any password will do.
+    /// Any password is accepted.
     no_password: bool,
     passwords: Vec<Password>,
-    /// Whether payloads of RESTORE are looked at closely, if a rule says so. They always are.
+    /// The `sanitize-payload` flag, if a rule has set it. It is only reported: RESTORE always validates its payload.
     sanitizes: Option<bool>,
-    /// Of the user itself.
+    /// The selector for the rules outside parentheses.
     root: Selector,
     others: Vec<Selector>,
 }
@@ -54,7 +54,7 @@ pub(super) enum UserError {
 }
 
 impl User {
-    /// A new one, which is off and allowed nothing but, if wanted, all channels.
+    /// Creates a disabled user without permissions, except for all channels if `all_channels` is set.
     pub fn new(name: &str, all_channels: bool, catalog: &'static Catalog) -> User {
         User {
             name: name.to_owned(),
@@ -67,12 +67,12 @@ impl User {
         }
     }
 
-    /// Its name.
+    /// The name given to `AUTH`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Whether new connections are this user without a password, if it is the default one.
+    /// Whether the user is enabled and needs no password. New connections to such a default user start authenticated.
     pub fn is_open(&self) -> bool {
         self.enabled && self.no_password
     }
@@ -82,34 +82,35 @@ impl User {
         self.no_password
     }
 
-    /// Whether it may do whatever there is to do.
+    /// Whether the user may run all commands on all keys and channels.
     pub fn is_unrestricted(&self) -> bool {
         self.root.is_unrestricted()
     }
 
-    /// Its passwords, if it is enabled and may change users, and so can give itself every permission.
+    /// The passwords of an enabled user that may run `ACL SETUSER`, and so can grant itself every permission.
     pub(super) fn admin_passwords(&self) -> Option<&[Password]> {
         let spec = self.root.catalog().by_name(b"acl|setuser")?;
         let is_admin = self.enabled && self.check(spec, &[b"acl", b"setuser", b"user"]).is_ok();
         is_admin.then_some(&self.passwords)
     }
 
-    /// Whether one may be this user with that password.
+    /// Whether the password authenticates this user.
     pub fn accepts(&self, password: &[u8]) -> bool {
-        // All are looked at, so that the time tells no more than how many there are.
+        // All passwords are compared, so that the timing reveals only their number.
         let is_right = |found, right: &Password| found | right.is(password);
         self.enabled && (self.no_password || self.passwords.iter().fold(false, is_right))
     }
 
-    /// Whether a login with that password, or with none, would still succeed. Not for unverified input: its time varies.
+    /// Whether a login with that password, or with none, would still succeed. The comparison is not constant-time, so pass only a password
+    /// that was already verified.
     pub fn still_accepts(&self, password: Option<&Password>) -> bool {
         self.is_open() || self.enabled && password.is_some_and(|it| self.passwords.contains(it))
     }
 
-    /// Applies rules, all or none.
+    /// Applies rules atomically.
     ///
     /// # Errors
-    /// What is told to the client.
+    /// The message for the client, if a rule is invalid.
     pub fn apply(&mut self, rules: &[&[u8]], all_channels: bool) -> Result<(), String> {
         let mut changed = self.clone();
         for rule in joined(rules)? {
@@ -178,21 +179,22 @@ impl User {
         Ok(())
     }
 
-    /// Whether it may make a call; `spec` is the record that the call falls under.
+    /// Checks whether the user may make a call. `spec` is the record of the command or subcommand.
     ///
     /// # Errors
-    /// The reason that comes closest to a permission.
+    /// The denial from the selector that came closest to allowing the call.
     pub fn check(&self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Denied> {
         permission::check(self.permissions(), spec, args)
     }
 
-    /// Whether the call is one of `SENTINEL` that format 2 allowed, where that was neither `@admin` nor `@dangerous`.
+    /// Whether the call is a `SENTINEL` subcommand that only the user's `@admin` or `@dangerous` rules deny. In format 2 it was in neither
+    /// category, so such users keep their access.
     pub(super) fn may_discover(&self, spec: &Spec) -> bool {
         let mut selectors = std::iter::once(&self.root).chain(&self.others);
         spec.group == "sentinel" && selectors.any(|it| it.allowed.allows_if_harmless(spec))
     }
 
-    /// What its selectors allow, for those who check what its scripts call.
+    /// Encodes the permissions of all selectors, so that replicas can check the calls of the user's scripts.
     pub fn encode_permissions(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.permissions()
@@ -200,19 +202,19 @@ impl User {
         bytes
     }
 
-    /// Whether it may go on listening to a channel, or to a pattern.
+    /// Whether the user may stay subscribed to a channel or pattern.
     pub fn allows_listening(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.permissions()
             .any(|permission| permission.allows_channel(channel, is_pattern))
     }
 
-    /// Whether it may read all keys that `other` may. Patterns are compared as they stand, so the answer errs towards no.
+    /// Whether this user may read all keys that `other` may. Patterns are compared literally, so false negatives are possible.
     pub fn reads_keys_of(&self, other: &User) -> bool {
         let own = self.read_patterns();
         own.contains(&&b"*"[..]) || other.read_patterns().iter().all(|it| own.contains(it))
     }
 
-    /// Whether it may read all keys that begin like this. The answer errs towards no.
+    /// Whether the user may read all keys with this prefix. False negatives are possible.
     pub fn reads_prefix(&self, prefix: &[u8]) -> bool {
         (self.read_patterns().into_iter()).any(|pattern| covers(pattern, prefix))
     }
@@ -253,17 +255,17 @@ impl User {
         selectors.map(Selector::permission)
     }
 
-    /// Its own selector.
+    /// The selector for the rules outside parentheses.
     pub fn root(&self) -> &Selector {
         &self.root
     }
 
-    /// The selectors beside its own.
+    /// The additional selectors, given in parentheses.
     pub fn others(&self) -> &[Selector] {
         &self.others
     }
 
-    /// `on`, `nopass` and their kin.
+    /// The flags that `ACL GETUSER` lists, such as `on` and `nopass`.
     pub fn flags(&self) -> Vec<&'static str> {
         let mut flags = vec![if self.enabled { "on" } else { "off" }];
         if self.no_password {
@@ -283,7 +285,7 @@ impl User {
             .map(|password| password.text().trim_start_matches('#').to_owned())
     }
 
-    /// The rules that make it of a new one, as `ACL LIST` shows them.
+    /// The rules that recreate this user, as `ACL LIST` shows them.
     pub fn describe(&self) -> Vec<u8> {
         let mut words: Vec<Vec<u8>> = Vec::new();
         words.extend(self.flags().into_iter().map(Into::into));
@@ -305,7 +307,7 @@ fn hashed(is_plain: bool, password: &[u8]) -> Result<Password, UserError> {
     hash.flatten().ok_or(UserError::NoHash)
 }
 
-/// Makes one rule of the arguments over which a selector in parentheses is spread.
+/// Joins the arguments of each parenthesized selector into one rule.
 fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
     let mut all: Vec<Vec<u8>> = Vec::new();
     let mut open: Option<(&[u8], Vec<u8>)> = None;
@@ -335,7 +337,7 @@ fn joined(rules: &[&[u8]]) -> Result<Vec<Vec<u8>>, String> {
     }
 }
 
-/// Whether a pattern matches all keys with that prefix. The answer errs towards no.
+/// Whether a pattern matches all keys with this prefix. False negatives are possible.
 fn covers(pattern: &[u8], prefix: &[u8]) -> bool {
     let is_literal = |start: &[u8]| !start.iter().any(|it| b"?[\\".contains(it));
     (pattern.strip_suffix(b"*")).is_some_and(|it| is_literal(it) && prefix.starts_with(it))

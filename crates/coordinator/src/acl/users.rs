@@ -1,8 +1,8 @@
-//! All users of the cluster, as this node knows them.
+//! This node's copy of the cluster's users.
 //!
-//! They are kept among the settings of the cluster, each under a name of its own ([`setting_of`]), as the rules that make it. The
-//! default user is always there: while nobody has changed it, it may do everything, with the password that `requirepass` says.
-//! Until a command sets its password, that is the configured one, whatever its other rules are.
+//! Each user is stored as its rules, in a cluster setting of its own ([`setting_of`]). The default user always exists. Until it is changed,
+//! it has all permissions and the password from `requirepass`. A password from the node's configuration applies to it until a command sets
+//! another, even if its other rules are changed.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,12 +12,12 @@ use keyspace::Settings;
 
 use super::{Catalog, Password, User};
 
-/// The user that each connection is at first.
+/// The user of a new connection.
 pub const DEFAULT: &str = "default";
 
 const PREFIX: &str = Settings::USER_PREFIX;
 
-/// The name of the setting that keeps a user. It has a space, so it is none that CONFIG knows.
+/// The name of the setting that stores a user. The name contains a space, so it cannot collide with a CONFIG parameter.
 pub fn setting_of(user: &str) -> String {
     format!("{PREFIX}{user}")
 }
@@ -25,22 +25,22 @@ pub fn setting_of(user: &str) -> String {
 #[derive(Debug, Default)]
 struct Known {
     all: BTreeMap<String, Arc<User>>,
-    /// The settings that they are of.
+    /// The settings from which the users were parsed.
     settings: Settings,
 }
 
-/// See the module.
+/// The user table, shared by all threads of a node.
 #[derive(Debug)]
 pub struct Users {
     pub(crate) catalog: &'static Catalog,
     known: RwLock<Known>,
-    /// Grows with each change.
+    /// Incremented on each change.
     version: AtomicU64,
     has_configured: AtomicBool,
 }
 
 impl Users {
-    /// The default user alone, without a password.
+    /// Creates a table with only the default user, without a password.
     pub fn new(catalog: &'static Catalog) -> Users {
         let users = Users {
             catalog,
@@ -52,9 +52,9 @@ impl Users {
         users
     }
 
-    /// From now on the users are those of these settings. Calls must not overlap.
+    /// Updates the users from these settings. Calls must not overlap.
     ///
-    /// Returns `None` if no user has changed, and otherwise the former versions of those that have, by name.
+    /// Returns `None` if no user has changed, and otherwise the previous versions of the changed users, sorted by name.
     pub fn follow(&self, settings: &Settings, password: Option<&str>) -> Option<Vec<Arc<User>>> {
         let before = self.read().settings.clone();
         let names = settings.differences(&before).into_iter();
@@ -92,7 +92,7 @@ impl Users {
         former
     }
 
-    /// The change that goes with another `requirepass`, which is the password of the default user.
+    /// The update of the default user's setting that must accompany a new `requirepass`.
     pub fn with_password(&self, password: &str) -> (String, Option<Vec<u8>>) {
         let password = Some(password).filter(|password| !password.is_empty());
         let mut user = User::clone(&self.default_user());
@@ -101,19 +101,19 @@ impl Users {
         (setting_of(DEFAULT), (!is_plain).then(|| user.describe()))
     }
 
-    /// The change of `requirepass` itself. An empty one is stored only to override a configured password, and so does not disable one
-    /// that is configured later.
+    /// The update of the `requirepass` setting. An empty password is stored only if it must override one from the node's configuration.
+    /// Otherwise the setting is removed, so that a password that is configured later takes effect.
     pub fn requirepass(&self, password: &str) -> (String, Option<Vec<u8>>) {
         let is_stored = !password.is_empty() || self.has_configured.load(Ordering::Relaxed);
         ("requirepass".to_owned(), is_stored.then(|| password.into()))
     }
 
-    /// Notes whether this node has or inherits a `redis.password`.
+    /// Records whether a password would apply without `requirepass`: this node's `redis.password`, or one inherited from the cluster.
     pub fn set_has_configured(&self, has_configured: bool) {
         self.has_configured.store(has_configured, Ordering::Relaxed);
     }
 
-    /// Another number whenever a user may have changed.
+    /// A counter that changes whenever a user may have changed.
     #[inline]
     pub fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
@@ -124,19 +124,20 @@ impl Users {
         self.read().all.get(name).cloned()
     }
 
-    /// The same, with the settings in which that user is so.
+    /// Returns a user together with the settings from which it was parsed.
     pub fn get_with_settings(&self, name: &str) -> (Option<Arc<User>>, Settings) {
         let known = self.read();
         (known.all.get(name).cloned(), known.settings.clone())
     }
 
-    /// The default user, which is always there.
+    /// The default user, which always exists.
     pub fn default_user(&self) -> Arc<User> {
         Arc::clone(&self.read().all[DEFAULT])
     }
 
-    /// The passwords that admit a new node, with the default user's first. A node gets all data, so only those of administrators count.
-    /// `None` if nodes need none: the default user is open, and no password gives more permissions.
+    /// The passwords with which a new node may join, with the default user's first. A node gets all data, so only those of administrators
+    /// count. Returns `None` if nodes need no password: the default user needs none, and is either an administrator or no administrator has
+    /// one.
     pub fn node_passwords(&self) -> Option<Vec<Password>> {
         let default = self.default_user();
         if default.is_open() && default.admin_passwords().is_some() {
@@ -149,7 +150,7 @@ impl Users {
         Some(Vec::from_iter(passwords.cloned())).filter(|it| !(default.is_open() && it.is_empty()))
     }
 
-    /// All of them, by name.
+    /// All users, sorted by name.
     pub fn all(&self) -> Vec<Arc<User>> {
         self.read().all.values().cloned().collect()
     }
@@ -164,7 +165,7 @@ fn parse(name: &str, rules: &[u8], catalog: &'static Catalog) -> User {
     let rules: Vec<&[u8]> = rules.split(|byte| *byte == b' ').collect();
     match user.apply(&rules, false) {
         Ok(()) => user,
-        // Another version wrote it. The user may then do less than intended, never more.
+        // Another version of Piccolo wrote these rules. Disable the user, so that it never gets more permissions than intended.
         Err(error) => {
             tracing::warn!(user = name, error, "cannot decode a user");
             User::new(name, false, catalog)

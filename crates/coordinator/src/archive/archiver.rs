@@ -1,14 +1,15 @@
-//! The task of each node that has an archive. Most of it runs only at the leader of shard 0, in five loops:
+//! The archiver task, which runs on each node that has an archive. Most of its five loops work only at the leader of shard 0:
 //!
-//! - *Cuts* are taken on time, and queue while the store is slow.
-//! - *Points*: for each cut in turn, the logs are uploaded up to it, and then its point is stored.
-//! - *Bases* are replaced when they are old.
+//! - *Cuts* (consistent log positions of all shards) are taken periodically, and queue while the store is slow.
+//! - *Points*: for each cut in turn, the logs are uploaded up to it, and then its restore point is stored.
+//! - *Bases* (snapshots) are replaced when they are old.
 //! - *Retention* deletes old objects.
-//! - *Reports* tell all nodes how far the archive is. Each keeps the rest of its logs, and shows the state.
+//! - *Reports* send the archived positions to all nodes, which keep their logs from there on and show the status.
 //!
-//! Nothing is stored outside the archive: a new leader continues from the newest point. A deposed one may still add points.
+//! All state is in the archive: a new leader continues from the newest point. A deposed leader may still add points.
 //!
-//! A copy of all nodes has the cluster's id. So after a start of all nodes, cuts wait until nobody else has added a point for a while.
+//! A copy of the whole cluster has the same cluster id, and could write to the same archive. So after all nodes have restarted, the
+//! archiver first watches the archive, and stores points only once no other writer has added one for a while.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -17,7 +18,7 @@ use std::time::Duration;
 
 use base::layout::{Layout, Plain};
 use base::{ClusterId, DbSet, Feature, Format, NodeId, Rng, ShardId, Timestamp, lock};
-use commands::cross::mark::Mark;
+use engine::cross::mark::Mark;
 use node::ArchiveStatus;
 use shard::Refusal;
 use tracing::{info, warn};
@@ -27,68 +28,70 @@ use super::format::{
 };
 use super::upload::{Answer, Call, unavailable};
 use super::{Archive, ArchiveError, ArchiveHost, Objects, Result, Schedule, read, retention};
-use crate::capture;
 use crate::cross::CutSeries;
-use crate::host::{InFlight, META, join, join_all, within};
+use crate::durability::capture;
+use crate::futures::{InFlight, join, join_all, within};
+use crate::host::META;
 use crate::message::Message;
 
 /// How often a loop looks for work.
 const POLL: Duration = Duration::from_millis(100);
 /// The pause after a failure, and between two reports.
 const SECOND: Duration = Duration::from_secs(1);
-/// A report that is older than this has no archiver behind it.
+/// If the last report is older than this, no archiver counts as running.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 /// The bounds of the time for which a cut may pause writes.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = CutSeries::PAUSE_MAX;
-/// While a node is slow, a point may be this late before its pause grows.
+/// While a node is slow, a cut may be this late before it is allowed a longer write pause.
 const SLOW_GRACE: Duration = Duration::from_secs(10);
-/// The most cuts that wait for the store. Older ones get no point.
+/// The most cuts that wait for the store. Older ones are dropped.
 const CUTS_MAX: usize = 720;
-/// The time that a sick node has for any upload.
+/// An upload is abandoned once its node has been [sick](crate::calls::Endpoint::is_sick) for this long.
 const SICK_TIMEOUT: Duration = Duration::from_secs(5);
-/// So many shards upload at once.
+/// The number of shards that upload concurrently.
 const WINDOW: usize = 16;
 /// The pause after a failure to replace a base or to delete, in units of [`Schedule::pace`].
 const UPKEEP_RETRY: u32 = 12;
 
-/// All shards at one moment.
+/// A consistent cut: the position of each shard at one moment.
 #[derive(Clone)]
 struct Moment {
-    /// When its first attempt began, and its last.
+    /// When the first attempt at this cut started. `began` is when the successful attempt started.
     due: Duration,
     began: Duration,
     marks: Vec<(ShardId, EntryId, Mark)>,
 }
 
-/// What the archive has, as far as this archiver builds on it.
+/// This archiver's knowledge of the archive: its newest point, and how far each shard is archived. `id` is the archive's `Owner::id`.
 struct Chain {
     id: u64,
     opened_at: Duration,
-    /// The interval of the archiver whose point was the newest then.
+    /// The interval recorded in the point that was newest at `opened_at`.
     found_interval: Duration,
     /// The name and the shards of the newest point.
     newest: Option<(PointName, Vec<ShardPoint>)>,
-    /// The time in the newest name.
+    /// The time in the newest point's name.
     clock: Timestamp,
-    /// See [`PointName::ahead_ms`].
+    /// How far `clock` is ahead of the nodes' clocks, after those were set back.
     ahead_ms: u64,
-    /// That of the newest point; 0 without one.
+    /// The format of the newest point, or 0 if there is none.
     format: u32,
     tracks: BTreeMap<ShardId, Track>,
 }
 
-/// A base, and the log after it without a gap.
+/// The archived state of one shard: a base, and the log after it without a gap.
 struct Track {
     base: Base,
     /// The last archived entry.
     position: EntryId,
     log_bytes: u64,
-    /// A cut that began after this cannot be before `position`, unless the shard has lost entries.
+    /// When this track was created or loaded. A cut that began later cannot be at an index before `position`, unless the shard has lost
+    /// entries.
     since: Duration,
-    /// The last position of each term, in order.
+    /// The last archived entry of each Raft term, in order.
     ends: Vec<EntryId>,
-    /// A newer base, whose entry the log has not been seen to reach.
+    /// A newer base that is already uploaded. It replaces `base` once the archived log reaches its last entry.
     next: Option<Base>,
 }
 
@@ -104,7 +107,7 @@ impl Track {
         }
     }
 
-    /// The log is archived up to there.
+    /// Records that the log is archived up to `position`.
     fn advance(&mut self, position: EntryId, bytes: u64) {
         (self.position, self.log_bytes) = (position, self.log_bytes + bytes);
         self.ends.pop_if(|last| last.term == position.term);
@@ -112,7 +115,8 @@ impl Track {
         let Some(next) = self.next.take_if(|it| it.position.index <= position.index) else {
             return;
         };
-        // Otherwise its entry may have been lost since, as in a power cut without `fsync = always`.
+        // Switch to the new base only if the archived log has its last entry, in the same term. Otherwise the shard has lost that entry
+        // since, as in a power failure without `fsync = always`, and the base is dropped.
         let EntryId { term, index, .. } = next.last();
         if (self.ends.iter()).any(|end| end.term == term && end.index >= index) {
             *self = Track::new(next, position, 0, self.since);
@@ -120,7 +124,7 @@ impl Track {
     }
 }
 
-/// Never ends. It does nothing on a node without an archive.
+/// Runs the archiver forever. It idles on a node without an archive.
 pub async fn run<H: ArchiveHost>(host: &H, seed: u64) -> ! {
     let Some(archive) = host.archive() else {
         std::future::pending::<!>().await
@@ -164,26 +168,26 @@ struct Archiver<'h, H: ArchiveHost> {
     archive: &'h Archive<H::Objects>,
     rng: RefCell<Rng>,
     cuts: RefCell<VecDeque<Moment>>,
-    /// Only the loop of points sets and clears it.
+    /// Only the points loop sets and clears this.
     chain: RefCell<Option<Chain>>,
     /// The last failure of each [`Loop`], until it succeeds.
     errors: [RefCell<Option<String>>; 5],
-    /// When the interval to the next cut began; `None` if that is due at once.
+    /// The time from which the interval to the next cut is counted; `None` if that cut is due immediately.
     last_cut: Cell<Option<Duration>>,
-    /// Since when a cut is due.
+    /// The time at which the pending cut became due.
     late_since: Cell<Option<Duration>>,
     /// The nodes whose upload has failed in this period. They are asked last.
     failing: RefCell<BTreeSet<NodeId>>,
-    /// How often it has found points that others had added meanwhile.
+    /// How often this archiver has found new points from another writer.
     foreign: Cell<u32>,
 }
 
 impl<H: ArchiveHost> Archiver<'_, H> {
     /// The cluster, while this node is its archiver.
     fn leads(&self) -> Option<ClusterId> {
-        let (cluster, format) = self.host.cluster()?;
+        let (cluster, _) = self.host.cluster()?;
         let leads = self.host.leader_of(META) == Some(self.host.calls().node);
-        (leads && format.has(Feature::Archive)).then_some(cluster)
+        leads.then_some(cluster)
     }
 
     fn note<T>(&self, of: Loop, outcome: Result<T>) -> Option<T> {
@@ -198,7 +202,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 
     async fn take_cuts(&self) -> ! {
         let (host, interval) = (self.host, self.archive.schedule.interval);
-        let (mut patience, mut series) = (PAUSE_MIN, CutSeries::default());
+        let (mut pause_limit, mut series) = (PAUSE_MIN, CutSeries::default());
         loop {
             let began = host.monotonic();
             let is_due = self.last_cut.get().is_none_or(|at| began >= at + interval);
@@ -207,29 +211,31 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 host.sleep(POLL).await;
                 continue;
             }
-            // A slow shard must not hold up the writes of the others, unless that keeps all points from being taken.
+            // The write pause that a cut may cause grows with its lateness. So a slow shard holds up the writes of the others only if no
+            // point could be taken otherwise.
             let due = self.late_since.get().unwrap_or(began);
             self.late_since.set(Some(due));
             let late = || host.monotonic().saturating_sub(due);
-            // While the cut queues behind a slow node's locks, all writes queue behind the cut.
+            // While a node is slow, the limit is lower: the cut may queue behind that node's locks, and all writes then queue behind the
+            // cut.
             let limit = move || {
                 PAUSE_MAX.min(match host.calls().has_slow_node() {
-                    true => (patience / 2).max(late().saturating_sub(SLOW_GRACE)),
-                    false => patience.max(late()),
+                    true => (pause_limit / 2).max(late().saturating_sub(SLOW_GRACE)),
+                    false => pause_limit.max(late()),
                 })
             };
             let seed = self.rng.borrow_mut().draw();
-            // An overdue cut must not be spoilt by a shard that was idle.
+            // A cut normally takes no locks at idle shards. An overdue one locks them too, so that a new write there cannot invalidate it.
             if late() >= PAUSE_MAX {
                 series.forget_versions();
             }
             let (known, granted) = ((host.routing().owners(), series.strategy()), limit());
             let queue = |marks, paused| {
-                patience = PAUSE_MIN.max(2 * paused);
+                pause_limit = PAUSE_MIN.max(2 * paused);
                 self.queue_cut(due, began, marks)
             };
             let taken = series.take(host, seed, limit, queue).await;
-            // Under load, single attempts fail.
+            // Single attempts often fail under load, so a failure is reported only once the cut is late by a whole `pace`.
             if taken.is_ok() || began >= due + self.archive.schedule.pace() {
                 self.note(
                     Loop::Cuts,
@@ -237,11 +243,13 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 );
             }
             if taken.is_err() {
-                // Writes get as much time as the attempt had. They have had it, if it has waited for a slow shard.
+                // Before the next attempt, let writes run for as long as this one was allowed to pause them (`granted`). Any time that the
+                // attempt took beyond that, waiting for a slow shard, counts towards this rest.
                 let took = host.monotonic().saturating_sub(began);
                 let rest = match (host.routing().owners(), series.strategy()) == known {
                     true => (2 * granted).saturating_sub(took),
-                    // A resize, or an idle or slow shard, has spoilt the attempt, which may have been quick.
+                    // The attempt failed because of a resize, or of a shard that it wrongly took for idle or fast. It may have been short,
+                    // so rest no longer than it took.
                     false => took.min((2 * granted).saturating_sub(took)),
                 };
                 host.sleep(rest.min(granted).max(POLL)).await;
@@ -260,7 +268,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         };
         let marks: Option<_> = marks.into_iter().map(located).collect();
         let marks = marks.ok_or(Refusal::Unreachable)?;
-        // Slow shards get a whole interval for their writes.
+        // After a cut that took long, count the next interval from its end, so that slow shards get a whole interval for their writes.
         let now = self.host.monotonic();
         self.last_cut
             .set(Some(if now > began + PAUSE_MAX { now } else { began }));
@@ -326,7 +334,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 Ok(point) if point.cluster != cluster => {
                     return Err(taken_by(&point.cluster.to_string()));
                 }
-                // Without the owner's object, others may be gone too.
+                // If the `owners/` object was missing, other objects may be gone too, so do not build on this point.
                 Ok(point) => (!is_new).then_some(point),
                 Err(error @ ArchiveError::Unavailable(_)) => return Err(error),
                 Err(_) => None,
@@ -337,7 +345,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         if is_new {
             let id = self.rng.borrow_mut().draw().max(1);
             (objects.put(name.clone(), Plain::encode(&Owner { id }))).await?;
-            // Of two clusters that claim it at once, at least one sees the other.
+            // Check again after writing: of two clusters that claim the archive at once, at least one sees the other.
             is_claimed().await?;
         }
         (self.archive.is_sole_writer).fetch_or(is_new, Ordering::Relaxed);
@@ -371,7 +379,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         self.archive.is_sole_writer.load(Ordering::Relaxed)
     }
 
-    /// Looks once whether the archive has been quiet for long enough.
+    /// Checks once whether the archive has gone long enough without a point from another writer.
     async fn watch_for_writers(&self, cluster: ClusterId) -> Result<()> {
         let (schedule, url) = (&self.archive.schedule, &self.archive.url);
         self.host.sleep(schedule.pace() / 10).await;
@@ -379,19 +387,19 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let quiet = self.host.monotonic().saturating_sub(since);
         let interval = self.with_chain(|chain| chain.found_interval);
         let enough = interval + interval.min(Schedule::DEFAULT_INTERVAL);
-        // Nobody can add a point while the store fails.
+        // While the store is failing, another writer could not add points either, so the silence proves nothing. Restart the quiet period.
         let restart = |_: &_| self.with_chain(|chain| chain.opened_at = self.host.monotonic());
         let last = read::last_before(&self.archive.objects, None)
             .await
             .inspect_err(restart)?;
-        // One may be the last of this cluster's previous archiver.
+        // A single point from another writer may be the last one of this cluster's previous archiver. Only a second one proves a rival.
         let has_rival = || self.foreign.get() > 1;
         if last.is_some_and(|it| it.name.time > known) {
             self.open(cluster).await?;
             self.foreign.update(|it| it.saturating_add(1));
         } else if quiet >= if has_rival() { schedule.period } else { enough } {
             if has_rival() {
-                // The newest point is of another history.
+                // The newest point is the rival's, so this cluster's logs do not continue it. Start from new bases.
                 self.with_chain(|chain| chain.tracks.clear());
             }
             self.archive.is_sole_writer.store(true, Ordering::Relaxed);
@@ -407,12 +415,12 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         )))
     }
 
-    /// Runs `work` with the chain, which the loop of points has opened.
+    /// Runs `work` with the chain, which the points loop has opened.
     fn with_chain<T>(&self, work: impl FnOnce(&mut Chain) -> T) -> T {
         work(self.chain.borrow_mut().as_mut().expect("the chain is open"))
     }
 
-    /// Stores none if the cut is before the base of a shard, or needs one that is gone.
+    /// Uploads the logs up to a cut and stores its point. Skips the point if the cut precedes a shard's base, or needs a removed shard.
     async fn store_point(&self, cluster: ClusterId, cut: &Moment) -> Result<()> {
         let (objects, id) = (&self.archive.objects, self.with_chain(|it| it.id));
         match format::fetch(objects, format!("{OWNERS}/{cluster}")).await {
@@ -426,7 +434,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let time = self.with_chain(|chain| {
             let times = cut.marks.iter().map(|(_, _, mark)| mark.now);
             chain.advance(times.max().unwrap_or_default());
-            // A resize may use the id of a removed shard again.
+            // Forget the shards that are not in the cut, because a later resize may reuse their ids.
             let is_kept = |shard: &ShardId| cut.marks.iter().any(|it| it.0 == *shard);
             chain.tracks.retain(|shard, _| is_kept(shard));
             chain.clock
@@ -444,7 +452,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             .into_iter()
             .try_fold(true, |all, it| Ok(all & it?))?
         {
-            // The next cut is as late as this one.
+            // This cut cannot become a point. Take another at once, and count it as late from when this one was due.
             self.last_cut.set(None);
             self.late_since.set(Some(cut.due));
             return Ok(());
@@ -471,8 +479,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Ok(())
     }
 
-    /// Has the archive reach `position`, with a new base if its log cannot. Returns false if the archive is past it already,
-    /// or the shard is gone.
+    /// Archives a shard's log up to `position`. If no replica has the log from the last archived entry on, uploads a new base instead.
+    /// Returns whether the archive now ends exactly at `position`, which it does not if it is past that position or the shard is gone.
     async fn upload_shard(
         &self,
         shard: ShardId,
@@ -483,7 +491,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let id = self.with_chain(|chain| chain.id);
         let known = |chain: &mut Chain| chain.tracks.get(&shard).map(|it| (it.position, it.since));
         let known = self.with_chain(known);
-        // A resize has removed it since the cut, with its log.
+        // A resize has removed the shard and its log since the cut.
         if shard.0 >= self.host.shard_count() {
             return Ok(known.is_some_and(|(after, _)| after == position));
         }
@@ -505,7 +513,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
                 });
                 after = last;
             }
-            // The histories agree only if the shard has had all archived entries.
+            // This also compares the history hashes, which agree only if the shard's log has had exactly the archived entries.
             if after == position {
                 return Ok(true);
             }
@@ -522,7 +530,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
             );
             self.with_chain(|chain| chain.tracks.remove(&shard));
         }
-        // The cut's index may be of a history that is lost, or of a shard that had this id before.
+        // Accept a snapshot at any index (0). The shard may never reach the cut's index again, if it has lost entries or was removed and
+        // recreated.
         let base = self.new_base(shard, id, time, 0).await?;
         let (at, now) = (base.last(), self.host.monotonic());
         self.with_chain(|chain| chain.tracks.insert(shard, Track::new(base, at, 0, now)));
@@ -530,7 +539,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     }
 
     async fn new_base(&self, shard: ShardId, id: u64, time: Timestamp, index: u64) -> Result<Base> {
-        // The files of two replicas may differ, so each attempt has names of its own.
+        // The snapshot files of two replicas may differ, so each attempt uploads under a name of its own.
         let call = &mut || {
             let (stem, nonce) = (self.stem(shard, time), self.rng.borrow_mut().draw());
             Call::Base(shard, format!("{stem}-base-{nonce:016x}"), time, index)
@@ -543,7 +552,8 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Ok(base)
     }
 
-    /// Asks the leader, and then the other voters, until one has done it. [`Answer::Gone`] if all that can be reached say so.
+    /// Asks the leader, and then the other voters, until one completes the upload. Returns [`Answer::Gone`] if all reachable ones answer
+    /// that.
     async fn ask_replicas(
         &self,
         shard: ShardId,
@@ -565,7 +575,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         let (mut failure, mut is_gone) = (None, false);
         for node in nodes {
             let call = call();
-            let answer = crate::host::until(self.falls_sick(node), self.ask(node, id, &call));
+            let answer = crate::futures::until(self.falls_sick(node), self.ask(node, id, &call));
             let late = || Err(unavailable(format_args!("node {node} uploads too slowly")));
             match answer.await.unwrap_or_else(late) {
                 Ok(Answer::Gone) => is_gone = true,
@@ -580,7 +590,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         failure.map_or(is_gone.then_some(Answer::Gone).ok_or_else(unreachable), Err)
     }
 
-    /// Resolves once the node has been sick for [`SICK_TIMEOUT`]. Its upload may never end.
+    /// Resolves once the node has been too slow to serve for [`SICK_TIMEOUT`]. Its upload may never end.
     async fn falls_sick(&self, node: NodeId) {
         let mut well_at = self.host.monotonic();
         while self.host.monotonic() < well_at + SICK_TIMEOUT {
@@ -609,7 +619,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         Timestamp::from_millis(time.millis() / period * period)
     }
 
-    /// The start of the names of a shard's objects.
+    /// The name prefix of a shard's objects.
     fn stem(&self, shard: ShardId, time: Timestamp) -> String {
         let directory = format::directory_of(DATA, self.period_of(time));
         format!("{directory}/{}/{}", shard.0, format::digits(time))
@@ -625,7 +635,7 @@ impl<H: ArchiveHost> Archiver<'_, H> {
         }
     }
 
-    /// Once in each period.
+    /// Applies the retention policy, once per period.
     async fn prune(&self, pruned_in: &mut Option<Timestamp>) -> Result<()> {
         let due = self.chain.borrow().as_ref().and_then(|chain| {
             let (name, shards) = chain.newest.as_ref()?;
@@ -691,12 +701,16 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     }
 
     fn next_report(&self) -> (u64, Call) {
-        let (chain, heard) = (self.chain.borrow(), lock(&self.archive.heard));
-        let mut report = heard.as_ref().map(|it| it.1.clone()).unwrap_or_default();
+        let (chain, last_report) = (self.chain.borrow(), lock(&self.archive.last_report));
+        let mut report = last_report
+            .as_ref()
+            .map(|it| it.1.clone())
+            .unwrap_or_default();
         report.error = self.errors.iter().find_map(|it| it.borrow().clone());
         report.is_sole_writer = self.is_sole_writer();
         if let Some(chain) = &*chain {
-            // A successor continues from the newest point, whatever else has been uploaded.
+            // Report the positions of the newest point, even if later entries are uploaded: the next archiver would continue from that
+            // point, so nodes must keep their logs from there.
             let shards = chain.newest.iter().flat_map(|(_, shards)| shards);
             report.archived = shards.map(|it| (it.shard, it.position.index)).collect();
             report.newest = chain.newest.as_ref().map(|(name, _)| name.date());
@@ -705,21 +719,17 @@ impl<H: ArchiveHost> Archiver<'_, H> {
     }
 
     fn follow_report(&self) {
-        let (host, heard) = (self.host, lock(&self.archive.heard).clone());
+        let (host, last_report) = (self.host, lock(&self.archive.last_report).clone());
         let is_recent = |(at, _): &(Duration, _)| host.monotonic() < *at + REPORT_AGE_MAX;
-        let has_archiver = heard.as_ref().is_some_and(is_recent);
-        let report = heard.map(|it| it.1).unwrap_or_default();
-        let is_upgraded = host.cluster().is_none_or(|it| it.1.has(Feature::Archive));
-        for shard in (0..host.shard_count()).map(ShardId).filter(|_| is_upgraded) {
+        let has_archiver = last_report.as_ref().is_some_and(is_recent);
+        let report = last_report.map(|it| it.1).unwrap_or_default();
+        for shard in (0..host.shard_count()).map(ShardId) {
             host.keep_log(shard, report.archived.get(&shard).copied().unwrap_or(0));
         }
         host.show_archive(ArchiveStatus {
             url: self.archive.url.clone(),
             newest: report.newest,
-            error: match is_upgraded {
-                true => report.error.filter(|_| has_archiver),
-                false => Some("it begins once every node is upgraded".into()),
-            },
+            error: report.error.filter(|_| has_archiver),
             has_archiver,
             interval: self.archive.schedule.interval,
         });
@@ -727,13 +737,14 @@ impl<H: ArchiveHost> Archiver<'_, H> {
 }
 
 impl Chain {
-    /// Whether the name of the next point may use that feature. An older restore skips names with an unknown suffix, so it must
-    /// first meet a point that it refuses.
+    /// Whether the name of the next point may have the suffix that `feature` adds. An older `piccolo restore` silently skips names with an
+    /// unknown suffix. So there must first be a point in the new format without one, which it finds, and rejects with an error.
     fn may_name(&self, feature: Feature) -> bool {
         Format::from_number(self.format).is_some_and(|it| it.has(feature))
     }
 
-    /// Sets the clock for a cut of that date. It keeps running after the nodes' clocks are set back, since periods and bases follow it.
+    /// Advances the archive's `clock` for a cut with this wall-clock `date`. If the nodes' clocks are set back, `clock` must keep
+    /// advancing, since periods and the age of bases depend on it. `ahead_ms` then records by how much it is ahead of them.
     fn advance(&mut self, date: Timestamp) {
         let least = self.clock.millis() + 1;
         if self.may_name(Feature::TimeCorrections)
@@ -744,7 +755,7 @@ impl Chain {
         self.clock = Timestamp::from_millis(least.max(date.millis() + self.ahead_ms));
     }
 
-    /// The point of a cut that all tracks have reached.
+    /// The name and the shards of the point for a cut. The logs of all shards must be archived up to the cut.
     fn point(
         &self,
         cut: &Moment,
@@ -774,7 +785,8 @@ impl Chain {
         (name, shards)
     }
 
-    /// See [`PointName::flush`]. Its time is after that of the point before, so that a restore at this time takes that one.
+    /// The time and the databases of any flush since the previous point, for [`PointName::flush`]. The flush's time is made later than the
+    /// previous point's, so that a restore to that time selects the previous point, which still has the data.
     fn flush(&self, cut: &Moment, time: Timestamp) -> Option<(Timestamp, DbSet)> {
         let (before, shards) = self.newest.as_ref()?;
         let flushes = cut.marks.iter().filter_map(|(shard, _, mark)| {

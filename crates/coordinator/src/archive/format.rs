@@ -9,7 +9,8 @@
 //!
 //! Times are Unix milliseconds of 13 digits, and `PERIOD` is the start of the period that `TIME` is in.
 //! No object is ever changed, except that the one in `owners/` is encrypted again when the key is rotated.
-//! An [`EntryId`] identifies an entry and all before it, so an object is right whichever node or copy of a node wrote it, and whenever.
+//! An [`EntryId`] identifies an entry and all before it. So the name of a log object determines its content, whichever node wrote it and
+//! whenever, even a node started from a copied disk.
 
 use std::fmt;
 
@@ -29,14 +30,16 @@ pub(super) const DATA: &str = "data";
 pub(super) struct Position;
 layout!(LogPosition as Position { term, index });
 
-/// An entry of one history. Copies of a replica can write different entries at the same position.
+/// Identifies a log entry together with all entries before it. A position alone would not: two nodes started from copies of one disk can
+/// write different entries at the same position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EntryId {
-    /// Its index.
+    /// The Raft log index.
     pub index: u64,
-    /// Its term.
+    /// The Raft term.
     pub term: u64,
-    /// The shard's [history](keyspace::ShardState::history) after it.
+    /// The shard's [history hash](keyspace::ShardState::history): a running hash of all entries up to and including this one. It is 0
+    /// before format 4.
     pub history: u64,
 }
 
@@ -64,7 +67,7 @@ impl EntryId {
 /// Marks the archive as that of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// Random, and not 0. It shows whether nodes see the same store, and whether that has been emptied.
+    /// A random number other than 0. Nodes compare it to check that they see the same store, and that the store has not been emptied.
     pub id: u64,
 }
 
@@ -73,15 +76,16 @@ layout!(Owner { id }, where "id": |it: &Owner| it.id != 0);
 /// A state of all shards that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Point {
-    /// Whose it is.
+    /// The cluster that wrote the point.
     pub cluster: ClusterId,
-    /// No snapshot or entry that it needs has a later format.
+    /// The highest format of the snapshots and entries that the point needs.
     pub format: u32,
     /// Shard 0 and the owners of slots, in ascending order.
     pub shards: Vec<ShardPoint>,
-    /// The time of the point before it, so that the loss of that one shows; zero for the first.
+    /// The time of the previous point, so that its loss can be detected; zero for the first.
     pub previous: Timestamp,
-    /// The archiver's [interval](super::Schedule::interval) in ms, and its [retention](super::Schedule::periods_kept). 0.3.0 omits them.
+    /// The archiver's [interval](super::Schedule::interval) in ms, and its [retention](super::Schedule::periods_kept). Points written by
+    /// version 0.3.0 omit them.
     pub schedule: Option<(u32, u32)>,
 }
 
@@ -96,19 +100,19 @@ layout!(Point {
 /// One shard of a [`Point`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardPoint {
-    /// Which.
+    /// The shard's id.
     pub shard: ShardId,
     /// The snapshot to begin with.
     pub base: Base,
     /// The last entry to apply.
     pub position: LogPosition,
-    /// The size of the entries between the two.
+    /// The size of the entries between `base` and `position`.
     pub log_bytes: u64,
-    /// The [version](commands::cross::mark::Mark::version) of the state then.
+    /// The shard's number of changes and number of keys at `position`. A restore checks the replayed state against them.
     pub version: (u64, u64),
-    /// Its [flush marks](keyspace::Keyspace::flushes).
+    /// For each database, a counter that rises when its keys are flushed, as of `position`.
     pub flushed: PerDb<u64>,
-    /// See [`EntryId::history`].
+    /// The running hash of the shard's log entries up to `position`; see [`EntryId::history`].
     pub history: u64,
 }
 
@@ -131,17 +135,17 @@ impl ShardPoint {
 /// An archived snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base {
-    /// The names of its parts, up to their numbers.
+    /// The name prefix of the snapshot's parts.
     pub name: String,
-    /// No object with a later entry has an earlier time.
+    /// Every log object with an entry after this snapshot has this time, or a later one, in its name.
     pub time: Timestamp,
-    /// Its last entry.
+    /// The last entry included in the snapshot.
     pub position: LogPosition,
-    /// The number of its parts.
+    /// The number of objects that the file is split into.
     pub parts: u32,
-    /// Their size together, before compression.
+    /// The total size of the parts, before compression.
     pub bytes: u64,
-    /// See [`EntryId::history`].
+    /// The running hash of the shard's log entries up to `position`; see [`EntryId::history`].
     pub history: u64,
 }
 
@@ -165,29 +169,29 @@ impl Base {
     }
 }
 
-/// `TIME-OLDEST`, after a flush `-flush-DATE-DATABASES`, then `-ahead-MS` unless that is 0, and `-every-SECONDS` if known.
-/// Listing points and deleting old ones need nothing else.
+/// The name of a point's object: `TIME-OLDEST`, then after a flush `-flush-DATE-DATABASES`, then `-ahead-MS` unless that is 0, and
+/// `-every-SECONDS` if known. The name has all that is needed to list points and delete old ones, so neither fetches an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PointName {
-    /// It orders the points, and so never goes back.
+    /// Orders the points, and so never decreases.
     pub time: Timestamp,
-    /// How far that is ahead of the clocks, after they were set back (format 4).
+    /// How far `time` is ahead of the nodes' clocks, after those were set back (format 4).
     pub ahead_ms: u64,
-    /// The time of its oldest base.
+    /// The time of the point's oldest base.
     pub oldest: Timestamp,
-    /// When keys were flushed since the point before, and their databases.
+    /// The time and the databases of any flush since the previous point.
     pub flush: Option<(Timestamp, DbSet)>,
     /// The configured time between two points, if it is longer than the default (format 4).
     pub interval_seconds: Option<u32>,
 }
 
 impl PointName {
-    /// The time by the clocks. The point has no later write.
+    /// The wall-clock time of the point, which contains no later write.
     pub fn date(&self) -> Timestamp {
         Timestamp::from_millis(self.time.millis().saturating_sub(self.ahead_ms))
     }
 
-    /// `None` for any other name.
+    /// Parses the name of a point. Returns `None` for any other name.
     pub fn parse(name: &str) -> Option<PointName> {
         let (start, interval) = name.split_once("-every-").unwrap_or((name, ""));
         let (start, ahead_ms) = start.split_once("-ahead-").unwrap_or((start, "0"));
@@ -223,17 +227,18 @@ impl fmt::Display for PointName {
     }
 }
 
-/// `HISTORY-HISTORY-log-INDEX-TERM-INDEX-TERM`. The histories are hexadecimal, and left out if both are 0.
+/// The end of a log object's name: `HISTORY-HISTORY-log-INDEX-TERM-INDEX-TERM`, where `after` precedes `last` in both parts. The history
+/// hashes are hexadecimal, and left out if both are 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogName {
-    /// The entry before its first.
+    /// The entry before the object's first.
     pub after: EntryId,
-    /// Its last entry.
+    /// The object's last entry.
     pub last: EntryId,
 }
 
 impl LogName {
-    /// Takes the last part of an object's name, with its time. `None` for any other name.
+    /// Parses the part of a log object's name after the last `/`, which begins with the time. Returns `None` for any other name.
     pub fn parse(name: &str) -> Option<LogName> {
         let (start, numbers) = name.split_once("-log-")?;
         let histories = match start.split('-').collect::<Vec<_>>()[..] {
@@ -278,7 +283,7 @@ pub fn encode_entries(entries: &[StoredEntry]) -> Vec<u8> {
     Entries::encode(&Vec::from_iter(entries))
 }
 
-/// The entries of the object of that name. `None` if they are malformed, or others than it says.
+/// Decodes a log object. Returns `None` if the entries are malformed, or do not match the name.
 pub fn decode_entries(name: LogName, content: &[u8]) -> Option<Vec<(LogPosition, &[u8])>> {
     let entries: Vec<(u64, &[u8])> = Entries::decode(content, "entries").ok()?;
     let count = name.last.index.checked_sub(name.after.index)?;
@@ -320,10 +325,10 @@ pub(super) fn directory_of(directory: &str, period: Timestamp) -> String {
     format!("{directory}/{}", digits(period))
 }
 
-/// Checks that whatever the parsers accept is written back alike. For tests and the fuzz target.
+/// Checks that all input that the parsers accept survives a round trip. For tests and the fuzz target.
 ///
 /// # Panics
-/// If it is not.
+/// If a round trip changes the value.
 pub fn check_parsers(bytes: &[u8]) {
     if let Ok::<Point, _>(point) = Plain::decode(bytes, "point") {
         assert_eq!(Plain::decode(&Plain::encode(&point), "point"), Ok(point));
@@ -352,7 +357,7 @@ mod tests {
         LogPosition { term, index }
     }
 
-    /// With 0, they have none of the fields of format 4.
+    /// Sample objects. With `new` = 0, they have none of the fields of format 4.
     fn samples(new: u32) -> [Vec<u8>; 5] {
         let time = Timestamp::from_millis;
         let shard = ShardPoint {

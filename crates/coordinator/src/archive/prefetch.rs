@@ -5,7 +5,7 @@ use std::pin::Pin;
 
 use super::{Objects, Result};
 
-/// So many objects are fetched ahead.
+/// The number of objects fetched ahead.
 pub(super) const PREFETCHED: usize = 8;
 
 type Request<'o> = Pin<Box<dyn Future<Output = Result<Vec<u8>>> + 'o>>;
@@ -17,7 +17,7 @@ pub(super) struct Prefetch<'o, O> {
 }
 
 impl<'o, O: Objects> Prefetch<'o, O> {
-    /// The objects are `expected` in this order.
+    /// `expected` lists the object names in the order in which they will be read.
     pub(super) fn new(objects: &'o O, expected: impl Iterator<Item = String> + 'o) -> Self {
         Prefetch {
             objects,
@@ -26,7 +26,7 @@ impl<'o, O: Objects> Prefetch<'o, O> {
         }
     }
 
-    /// Fetches any object. Those that were expected before it are skipped.
+    /// Fetches an object, whether expected or not. Prefetched objects before it are dropped.
     pub(super) async fn get(&mut self, name: &str) -> Result<Vec<u8>> {
         for next in self.expected.by_ref().take(PREFETCHED - self.begun.len()) {
             let request = Box::pin(self.objects.get(next.clone()));

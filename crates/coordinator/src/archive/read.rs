@@ -1,4 +1,6 @@
 //! Finds the points of an archive, replays shards up to them, and verifies all of them.
+//!
+//! A *point* is a restorable state of all shards. For each shard it names a snapshot (*base*), and the log entry up to which to replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -7,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Format, ShardId, Timestamp};
-use commands::cross::mark::Mark;
+use engine::cross::mark::Mark;
 use keyspace::tier::Store;
 use keyspace::{ShardState, SnapshotError, StateDigest};
-use node::startup::{LoadError, SnapshotDecoder};
+use node::snapshot::{LoadError, SnapshotDecoder};
 use shard::Replay;
 
 pub use super::format::Point;
@@ -18,17 +20,18 @@ use super::format::{self, Base, DATA, EntryId, LogName, POINTS, PointName, Shard
 use super::prefetch::{PREFETCHED, Prefetch};
 use super::{ArchiveError, Objects, Result, retention};
 
-/// See [`last_dated_before`].
+/// Points within this time of the closest one are equally good candidates in [`last_dated_before`].
 const AS_CLOSE: Duration = Duration::from_secs(30);
 
-/// Returns the store to which one replayed state spills, if any. Its failure is no fault of the archive.
+/// Creates the on-disk store, if any, to which a replayed shard moves values that do not fit into memory. A failure of that store does not
+/// count as damage to the archive.
 pub type Scratch<'s> = &'s dyn Fn() -> Option<Arc<dyn Store>>;
 
-/// A point that exists.
+/// A point found by listing the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListedPoint {
     period: Timestamp,
-    /// What its name says.
+    /// The parsed object name.
     pub name: PointName,
 }
 
@@ -38,10 +41,10 @@ impl ListedPoint {
         format!("{directory}/{}", self.name)
     }
 
-    /// Its content.
+    /// Fetches and decodes the point.
     ///
     /// # Errors
-    /// Also if a later version wrote it.
+    /// The store fails, the object is damaged, or a later version wrote it.
     pub async fn fetch(&self, objects: &impl Objects) -> Result<Point> {
         let point: Point = format::fetch(objects, self.path()).await?;
         if point.format > Format::LATEST.number().into() {
@@ -64,7 +67,7 @@ pub(super) async fn points_in(
 /// All points, the oldest first.
 ///
 /// # Errors
-/// Those of the store.
+/// The store fails.
 pub async fn points(objects: &impl Objects) -> Result<Vec<ListedPoint>> {
     let mut points = Vec::new();
     for period in format::periods(objects, POINTS).await? {
@@ -73,10 +76,10 @@ pub async fn points(objects: &impl Objects) -> Result<Vec<ListedPoint>> {
     Ok(points)
 }
 
-/// The last point before that time, or the newest.
+/// The last point before `time`, or the newest.
 ///
 /// # Errors
-/// Those of the store.
+/// The store fails.
 pub async fn last_before(
     objects: &impl Objects,
     time: Option<Timestamp>,
@@ -92,10 +95,10 @@ pub async fn last_before(
     Ok(None)
 }
 
-/// The point that a restore takes: the last one with an earlier [date](PointName::date), or the newest.
+/// The point that a restore uses: the last one with an earlier [date](PointName::date), or the newest.
 ///
 /// # Errors
-/// Also if the next point shows that a later one before that time is missing.
+/// The store fails, or a better point is missing: the next point names a predecessor that is before `time`, but was not listed.
 pub async fn select(
     objects: &impl Objects,
     time: Option<Timestamp>,
@@ -114,7 +117,7 @@ pub async fn select(
     for period in periods.into_iter().filter(|it| *it >= point.period) {
         let mut points = points_in(objects, period).await?.into_iter();
         if let Some(next) = points.find(|it| it.name.time > point.name.time) {
-            // This restore does not need it intact.
+            // Damage to the next point does not affect this restore.
             let previous = next.fetch(objects).await.ok().map(|it| it.previous);
             let lost = previous.filter(|it| point.name.time < *it && *it < time);
             return lost.map_or(Ok(found), |it| Err(missing_point(it)));
@@ -123,8 +126,8 @@ pub async fn select(
     Ok(found)
 }
 
-/// Clocks that are set back repeat dates. So of the points that are about as close before that one, the last written counts.
-/// The exact date of a flush always means the point before it.
+/// Selects the point before `date`. Clocks that are set back repeat dates, so among points that are about equally close, the last one
+/// written wins. The exact date of a flush always selects the point before the flush.
 fn last_dated_before(points: &[ListedPoint], date: Timestamp) -> Option<ListedPoint> {
     if let Some(pair) = points
         .windows(2)
@@ -143,7 +146,7 @@ fn missing_point(time: Timestamp) -> ArchiveError {
     ArchiveError::Missing(format!("{POINTS}/*/{}-*", format::digits(time)))
 }
 
-/// The state of one shard of the point of that time. `progress` gets the size of each object that is read.
+/// Rebuilds one shard of a point, whose name has this `time`. `progress` gets the size of each object that is read.
 ///
 /// # Errors
 /// An object is missing or damaged, or the result is not the state that the point describes.
@@ -156,7 +159,7 @@ pub async fn restore(
 ) -> Result<ShardState> {
     let mut reader = ShardReader::new(objects, point.shard, scratch, progress).await?;
     let target = Target::of(point, time, Rc::new(point.base.clone()));
-    // Before the base, which may take long.
+    // Checked before the base is loaded, which may take long.
     let path = reader.path(point.base.position.index, &target).await?;
     let mut replay = reader.load(&point.base).await?;
     reader
@@ -170,9 +173,9 @@ pub async fn restore(
 pub struct Verified {
     /// The number of points.
     pub points: usize,
-    /// The number of bases whose digest equals that of the base before them with its log.
+    /// The number of bases that were found equal, by their digest, to the result of replaying the log onto the previous base.
     pub digests: usize,
-    /// Each with the time of the first point that it affects.
+    /// The damage found, each with the time of the first point that it affects.
     pub faults: Vec<(Timestamp, ArchiveError)>,
     /// Objects that were not found, with the times of the points that need them.
     missing: Vec<(RangeInclusive<Timestamp>, ArchiveError)>,
@@ -196,11 +199,11 @@ pub async fn verify(
     };
     let mut shards: BTreeMap<ShardId, Vec<Target>> = BTreeMap::new();
     let times = BTreeSet::from_iter(listed.iter().map(|it| it.name.time));
-    // Retention deletes the oldest ones.
+    // A point that is named as a predecessor but not listed is lost, unless it is older than all listed ones: retention deletes those.
     let is_lost = |time: &Timestamp| times.first() < Some(time) && !times.contains(time);
     for chunk in listed.chunks(4 * PREFETCHED) {
         let fetches = chunk.iter().map(async |it| (it, it.fetch(objects).await));
-        let mut fetched = crate::host::join_all(fetches).await;
+        let mut fetched = crate::futures::join_all(fetches).await;
         fetched.sort_by_key(|(listed, _)| listed.name.time);
         for (listed, point) in fetched {
             let time = listed.name.time;
@@ -236,7 +239,7 @@ pub async fn verify(
         }
     }
     if !verified.missing.is_empty() {
-        // Retention may have deleted them meanwhile.
+        // Retention may have deleted the missing objects during the verification.
         let kept_from = retention::kept_from(objects).await?;
         let left = BTreeSet::from_iter(points(objects).await?.iter().map(|it| it.name.time));
         let needed = (verified.missing.drain(..)).filter(|(times, _)| {
@@ -264,7 +267,7 @@ pub async fn verify(
 }
 
 impl Verified {
-    /// Records a fault of the archive, and returns that of the store.
+    /// Records damage to the archive. Only a failure of the store is returned as an error.
     fn note<T>(
         &mut self,
         times: RangeInclusive<Timestamp>,
@@ -280,7 +283,7 @@ impl Verified {
     }
 }
 
-/// What a replay needs of a [`ShardPoint`].
+/// The parts of a [`ShardPoint`] that a replay needs.
 struct Target {
     base: Rc<Base>,
     time: Timestamp,
@@ -312,7 +315,7 @@ struct ShardReader<'r, O> {
     progress: &'r dyn Fn(usize),
     periods: Vec<Timestamp>,
     listed: BTreeSet<Timestamp>,
-    /// By their last entry, each with its time.
+    /// The log objects with their times, keyed by their last entry.
     logs: BTreeMap<EntryId, Vec<(Timestamp, Log)>>,
 }
 
@@ -358,8 +361,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         Ok(())
     }
 
-    /// The objects with the entries after the index `from` up to the target, in order. Retries and failovers leave some that lead nowhere, so
-    /// it searches backwards.
+    /// The objects with the entries after the index `from` up to the target, in order. Retries and failovers leave objects that no later
+    /// one continues, so the search runs backwards from the target.
     async fn path(&mut self, from: u64, target: &Target) -> Result<Vec<Log>> {
         self.list(target).await?;
         let (mut open, mut next) = (BTreeSet::from([target.last]), BTreeMap::new());
@@ -371,7 +374,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
                 return Ok(logs.cloned().collect());
             }
             lowest = end;
-            // In format 3, only its time tells a later object of a copy from the right one.
+            // Ignore objects that are newer than the target. Format 3 has no history hashes, so an object that a copy of the cluster wrote
+            // later for the same positions differs only by its time.
             let logs = self.logs.get(&end).into_iter().flatten();
             for (_, log) in logs.filter(|it| it.0 <= target.time) {
                 open.insert(log.1.after);
@@ -383,7 +387,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         Err(ArchiveError::Missing(name))
     }
 
-    /// Passes the content of each object to `take`, in order, with its position. `begun` may have requested them already.
+    /// Passes the content of each named object to `take`, in order, with its index in `names`. `begun`, if given, is a prefetcher that may
+    /// have requested them already.
     async fn fetch(
         &self,
         names: impl Iterator<Item = String> + Clone,
@@ -426,7 +431,7 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         }
     }
 
-    /// `visit` sees the state after each entry.
+    /// Applies the log objects in `path`, and checks that the result is the state of `target`. `visit` sees the state after each entry.
     async fn replay(
         &self,
         replay: &mut Replay,
@@ -468,8 +473,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         Err(ArchiveError::Unreadable(name, reason.into()))
     }
 
-    /// Checks the targets of one base, whose digest may be `expected`. Returns the digest that the base of `next` must have, if the
-    /// log reaches it.
+    /// Checks `run`, the consecutive targets that share one base. If `expected` is given, the base must have that digest. Returns the
+    /// digest that the base of `next` must have, if the log reaches it.
     async fn verify(
         &mut self,
         run: &[Target],
@@ -510,7 +515,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
         let mut begun = Prefetch::new(self.objects, names.into_iter());
         for (target, path) in run.iter().zip(&paths) {
             let outcome = async {
-                // The point of a deposed archiver may be behind the one before it, or in a history that was lost.
+                // First try to continue from the previous target. If that fails, start again from the base: a deposed archiver's point may
+                // be behind the previous one, or follow entries that were later lost.
                 if let Some(path) = path
                     && (self
                         .replay(&mut replay, path, Some(&mut begun), target, &mut look)
@@ -530,7 +536,8 @@ impl<'r, O: Objects> ShardReader<'r, O> {
             }
             visit(self.shard, &replay);
         }
-        // No point needs these entries, so they may be missing.
+        // Replay up to the next base too, to learn its expected digest. No point needs these entries, so it is no fault if they are
+        // missing.
         if let Some(next) = next.filter(|_| found.get().is_none())
             && let Ok(path) = self.path(replay.position.index, next).await
         {

@@ -1,6 +1,6 @@
 //! Deletes old points, and the objects that only they need.
 //!
-//! It counts the periods that have points, not the time that has passed. So neither an outage nor a clock that jumps ahead
+//! Retention counts the periods that have points, not the time that has passed. So neither an outage nor a clock that jumps ahead
 //! shortens the archive.
 
 use base::Timestamp;
@@ -22,7 +22,8 @@ pub(super) async fn kept_from(objects: &impl Objects) -> Result<Timestamp> {
     Ok(all.get(first).copied().unwrap_or_default())
 }
 
-/// Keeps the points of the newest period and of `periods_kept` before it, and all that is needed from the base of `in_use` on.
+/// Deletes the points of all but the newest period and the `periods_kept` before it, and the snapshots and logs that only those points
+/// need. Data from the time `in_use` on is always kept.
 pub(super) async fn prune(
     objects: &impl Objects,
     periods_kept: usize,
@@ -33,7 +34,8 @@ pub(super) async fn prune(
     if old.is_empty() {
         return Ok(());
     }
-    // Bases only get newer, except among the points that two archivers write around a failover.
+    // Find the oldest snapshot that a kept point needs. Two periods suffice: later points use newer snapshots, except briefly around a
+    // failover, when two archivers write.
     let mut oldest = in_use;
     for period in kept.iter().take(2) {
         let points = read::points_in(objects, *period).await?;

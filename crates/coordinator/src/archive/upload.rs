@@ -1,5 +1,5 @@
-//! The calls of the archiver, and how a node answers them. A replica uploads straight to the store, so that no data passes through
-//! the archiver.
+//! The calls of the archiver (the task at the leader of shard 0 that runs the continuous backup), and how a node answers them. A replica
+//! uploads straight to the store, so that no data passes through the archiver.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,30 +15,30 @@ use shard::{Replay, SnapshotMeta, SnapshotMetaError};
 
 use super::format::{self, Base, EntryId, LogName, OWNERS, Owner, Position};
 use super::{Archive, ArchiveError, ArchiveHost, Objects, Result};
-use crate::capture::{FileId, Files};
-use crate::host::{InFlight, within};
+use crate::durability::capture::{FileId, Files};
+use crate::futures::{InFlight, within};
 use crate::message::Capture;
 
-/// The pause before a replica looks again whether its log has reached an entry.
+/// The polling interval while a replica waits for its log to reach an entry.
 const LAG_PAUSE: Duration = Duration::from_millis(20);
 const LAGS: &str = "its replica lags behind";
-/// The most objects in flight for one upload, and for a node unless it has more uploads than that.
+/// The most objects in flight for one upload. The uploads of a node share `PUTS_PER_NODE`, but each may always have one in flight.
 const PUTS_PER_UPLOAD: usize = 4;
 const PUTS_PER_NODE: usize = 8;
-/// Once a part of a snapshot is stored, each further one is sent again for this long before the snapshot is given up.
-const PART_PATIENCE: Duration = Duration::from_secs(120);
+/// Once the first part of a snapshot is stored, each further part is retried for this long before the upload fails.
+const PART_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 const PART_PAUSE: Duration = Duration::from_millis(500);
 
-/// What every node hears from the archiver each second.
+/// The status that the archiver sends to every node each second.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Report {
-    /// The time of the newest point.
+    /// The time of the newest restore point.
     pub(super) newest: Option<Timestamp>,
-    /// Why there is no newer one, or another fault.
+    /// The reason why there is no newer point, or another error.
     pub(super) error: Option<String>,
     /// The archive has each shard's log up to this index.
     pub(super) archived: BTreeMap<ShardId, u64>,
-    /// See [`Archive::is_sole_writer`].
+    /// A node of this cluster has verified that no clone of the cluster, such as one started from copied disks, writes to the archive.
     pub(super) is_sole_writer: bool,
 }
 
@@ -49,12 +49,12 @@ layout!(Report {
     is_sole_writer
 });
 
-/// It follows the [`Owner::id`] of the archive, which is 0 while the archiver does not know it.
+/// A request from the archiver. On the wire it follows the archive's [`Owner::id`], which is 0 while the archiver does not know that id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Report(Report),
-    /// Upload these entries, with this start of the objects' names. An archiver that knows [`Answer::Reached`] adds the
-    /// history before them.
+    /// Upload the entries between these positions, with this name prefix. The last field is the history hash at the first position. An
+    /// older archiver omits it, and then gets `Done` instead of [`Answer::Reached`].
     Log(ShardId, String, LogPosition, LogPosition, Option<u64>),
     /// Upload a snapshot at or after this index, with this [`Base::name`] and [`Base::time`].
     Base(ShardId, String, Timestamp, u64),
@@ -68,7 +68,8 @@ tagged!(Call, "archive call", {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// With the size of the entries, if any were asked for. For a report, 1 if [`Archive::is_sole_writer`].
+    /// Success. For a `Log` call, the number is the size of the entries. For a report, it is 1 if the node has [`Archive::is_sole_writer`]
+    /// set.
     Done(u64),
     Base(Base),
     /// The replica's log does not have these entries, and never will.
@@ -80,7 +81,7 @@ pub(super) enum Answer {
 
 tagged!(Answer, "archive answer", { 1 => Done(bytes), 2 => Base(base: Record), 3 => Gone, 4 => Failed(reason), 5 => Reached(last, bytes) });
 
-/// Answers [`Message::Archive`](crate::message::Message::Archive). `file` names the call.
+/// Answers [`Message::Archive`](crate::message::Message::Archive). `file` is the id under which to open a snapshot, if the call needs one.
 pub(crate) async fn serve(host: &impl ArchiveHost, file: FileId, id: u64, call: &[u8]) -> Vec<u8> {
     let answer = match (host.archive(), Plain::decode(call, "call")) {
         (None, _) => Err(unavailable("it has no backup.url")),
@@ -98,7 +99,7 @@ async fn answer<H: ArchiveHost>(
     call: Call,
 ) -> Result<Answer> {
     if let Call::Report(report) = &call {
-        *lock(&archive.heard) = Some((host.monotonic(), report.clone()));
+        *lock(&archive.last_report) = Some((host.monotonic(), report.clone()));
     }
     check_store(host, archive, id).await?;
     match call {
@@ -134,7 +135,8 @@ async fn answer<H: ArchiveHost>(
     }
 }
 
-/// Objects in another directory, or under another key, would be missing from the archive.
+/// Checks that this node sees the same store as the archiver. Objects in another directory, or under another key, would be missing from the
+/// archive.
 async fn check_store<H: ArchiveHost>(
     host: &H,
     archive: &Archive<H::Objects>,
@@ -157,15 +159,15 @@ async fn check_store<H: ArchiveHost>(
     }
 }
 
-/// The objects of one upload. The first goes alone, so that a failing store gets no more than one per attempt.
+/// The store requests of one upload. The first is sent alone, so that a failing store gets no more than one per attempt.
 struct Puts<F> {
     in_flight: InFlight<F>,
-    /// See [`Archive::uploads`].
+    /// A clone of [`Archive::uploads`], whose reference count gives the number of uploads that run on this node.
     uploads: Arc<()>,
-    /// How many have begun, and how many of those have ended.
+    /// The number of requests begun, and the number of those that have ended.
     begun: usize,
     ended: usize,
-    /// The number of the first that has failed, and why.
+    /// The number and the error of the first failed request.
     failure: Option<(usize, ArchiveError)>,
 }
 
@@ -180,7 +182,7 @@ impl<F: Future<Output = Result<(), (usize, ArchiveError)>>> Puts<F> {
         }
     }
 
-    /// Adds a request, whose error has its number, and waits until there is room for another.
+    /// Adds a request, whose error carries its number, and waits until another one may begin.
     async fn add(&mut self, put: F) {
         self.in_flight.push(put);
         self.begun += 1;
@@ -200,24 +202,25 @@ impl<F: Future<Output = Result<(), (usize, ArchiveError)>>> Puts<F> {
     }
 }
 
-/// Log objects that need not be sent again.
-pub(super) struct Stranded {
+/// The log objects that a failed upload has stored, which a retry can skip.
+pub(super) struct PartialUpload {
     /// The [`Owner::id`] of their archive.
     id: u64,
-    /// The latest start of their names.
+    /// The latest name prefix among the objects.
     stem: String,
     names: Vec<LogName>,
 }
 
-impl Stranded {
-    /// Whether a reader finds them for a point with this stem: they are in its directory, and not newer.
+impl PartialUpload {
+    /// Whether these objects can serve a point whose name prefix is `stem`. A reader finds them only if they are in the same directory, and
+    /// not newer.
     fn suits(&self, id: u64, stem: &str) -> bool {
         let [own, other] = [self.stem.as_str(), stem].map(|it| it.rsplit_once('/').map(|it| it.0));
         self.id == id && own == other && self.stem.as_str() <= stem
     }
 }
 
-/// Fails only if it has stored nothing that continues `after`.
+/// Uploads the entries from `after` to `last`. Fails only if no object that continues `after` was stored.
 async fn upload_log<H: ArchiveHost>(
     host: &H,
     archive: &Archive<H::Objects>,
@@ -226,9 +229,9 @@ async fn upload_log<H: ArchiveHost>(
     last: LogPosition,
 ) -> Result<Answer> {
     let (mut bytes, deadline) = (0, host.monotonic() + host.timeout());
-    let stranded = lock(&archive.stranded).remove(&shard);
-    let stranded = stranded.filter(|it| it.suits(id, stem));
-    let stored = &RefCell::new(stranded.map_or(Vec::new(), |it| it.names));
+    let partial = lock(&archive.partial_uploads).remove(&shard);
+    let partial = partial.filter(|it| it.suits(id, stem));
+    let stored = &RefCell::new(partial.map_or(Vec::new(), |it| it.names));
     let (mut puts, mut reached) = (Puts::new(archive), Vec::new());
     while after.position() != last && puts.failure.is_none() {
         let read = host.read_log(shard, after.position(), last, archive.schedule.object_bytes);
@@ -249,7 +252,7 @@ async fn upload_log<H: ArchiveHost>(
         });
         let (content, number) = (format::encode_entries(&entries), puts.begun);
         drop(entries);
-        // One entry can have hundreds of megabytes.
+        // One entry can have hundreds of megabytes. Wait for such an object to be stored before reading more, to bound the memory.
         let is_large = content.len() > 2 * archive.schedule.object_bytes;
         bytes += content.len() as u64;
         let name = LogName { after, last };
@@ -272,7 +275,7 @@ async fn upload_log<H: ArchiveHost>(
     puts.drain_to(0).await;
     if puts.failure.is_some() {
         let (stem, names) = (stem.to_owned(), stored.take());
-        lock(&archive.stranded).insert(shard, Stranded { id, stem, names });
+        lock(&archive.partial_uploads).insert(shard, PartialUpload { id, stem, names });
     }
     match puts.failure {
         Some((0, error)) => Err(error),
@@ -335,7 +338,7 @@ async fn upload_base<H: ArchiveHost>(
         let mut failed_at = None;
         while let Err(error) = archive.objects.put(name.clone(), content.clone()).await {
             let now = host.monotonic();
-            if number == 0 || now >= *failed_at.get_or_insert(now) + PART_PATIENCE {
+            if number == 0 || now >= *failed_at.get_or_insert(now) + PART_RETRY_TIMEOUT {
                 return Err((number, error));
             }
             host.sleep(PART_PAUSE).await;
@@ -356,7 +359,7 @@ async fn upload_base<H: ArchiveHost>(
     puts.failure.map_or(Ok(base), |(_, error)| Err(error))
 }
 
-/// The bytes of an answer of [`Files`], if it has any.
+/// Converts an answer of [`Files`] to its bytes, if any, or to its error.
 fn checked(answer: Capture) -> Result<Vec<u8>> {
     match answer {
         Capture::Unavailable(reason) | Capture::Disk(reason) => Err(unavailable(reason)),

@@ -5,7 +5,7 @@ use super::*;
 use crate::message::{Published, TopicKind};
 use crate::pubsub::{Receipts, Table};
 
-/// Records what is sent. Its timers all ring when the test says so.
+/// A link that records the items sent. The test fires all its timers at once.
 #[derive(Clone, Default)]
 struct Wire(Arc<Mutex<State>>);
 

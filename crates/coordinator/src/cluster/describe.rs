@@ -4,19 +4,21 @@ use std::fmt::Write;
 use std::iter::once;
 
 use base::{Slot, Timestamp};
-use commands::Reply;
+use engine::Reply;
 
 use super::topology::{DEPUTY_SLOT, Span, Topology};
 use crate::refusals::text;
 use crate::sentinel::Transport;
 
-/// Clients then ask another node.
+/// The error that makes clients ask another node.
 const DOWN: Reply<'static> = text(
     "CLUSTERDOWN this node is starting, stopping or cut off from the cluster; ask another node for the slot map",
 );
 
 impl Topology {
-    /// `CLUSTER SLOTS`, the only reply that shows the deputy.
+    /// `CLUSTER SLOTS`. If there is only one primary, a client that has not named its library (`is_anonymous`) is shown one replica as a
+    /// second primary, the deputy. That is because some such clients replace a dead primary only by asking another
+    /// primary. No other reply shows the deputy as a primary.
     pub fn slots(&self, is_anonymous: bool) -> Reply<'static> {
         if !self.is_up() {
             return DOWN;
@@ -31,7 +33,7 @@ impl Topology {
             let replicas = self.replicas_of(self.members[primary].primary);
             let mut nodes = vec![primary];
             nodes.extend(replicas.filter(|it| *it != primary));
-            // phpredis crashes if a primary without replicas redirects it to a new one.
+            // List a primary without replicas as its own replica: phpredis crashes if such a primary redirects it to a new one.
             if is_anonymous && may_add_primary && nodes.len() == 1 {
                 nodes.push(primary);
             }
@@ -135,7 +137,7 @@ impl Topology {
         once(primary).chain(self.replicas_of(primary))
     }
 
-    /// The bus port is 0: nodes do not speak the protocol of Redis's cluster bus.
+    /// One line of `CLUSTER NODES`. The bus port is 0: nodes do not speak the protocol of Redis's cluster bus.
     fn line(&self, index: usize, now: Timestamp) -> String {
         let member = &self.members[index];
         let primary = &self.members[member.primary];

@@ -1,31 +1,35 @@
-//! Commands that cluster clients send to every primary, where the reply of the ordinary port would make a wrong total.
+//! Commands that cluster clients send to every primary, and whose replies they combine. On the ordinary port each node answers for the
+//! whole store, so such a client would count every key once per primary.
 //!
-//! Reads cover only the slots that this node answers for. They consist of ordinary commands, so they work in every format and
-//! wherever the shards are led.
+//! Here, reads cover only the slots that this node answers for. They are built from ordinary commands, so they work whichever nodes lead
+//! the shards.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
-use base::{Feature, ShardId, Slot, lock};
-use commands::split::Split;
-use commands::{Command, Flags, Reply, Role, by_name, libraries};
+use base::{ShardId, Slot, lock};
+use engine::split::Split;
+use engine::{Command, Flags, Reply, Role, by_name, libraries};
 use keyspace::Keyspace;
 use shard::Commands;
 
 use super::Topology;
 use super::scope::{Scan, Scans, Share};
-use crate::cross::unlocked;
-use crate::host::join_all;
+use crate::batch::Pool;
+use crate::cross::{TransactionHost, unlocked};
+use crate::futures::join_all;
 use crate::message::{self, Message};
 use crate::refusals::{self, text};
-use crate::{Host, Pool, Replicas, Round, Session, Taken};
+use crate::replicas::Replicas;
+use crate::round::{Round, Taken};
+use crate::session::Session;
 
 /// The keys of a slot are read in pages that grow from the first size to the last, because most slots have few.
 const PAGE_SIZES: [usize; 4] = [16, 256, 4096, 16_384];
 
 const TOO_LARGE: Reply<'static> = text("ERR the reply is too large; ask for less at once");
 
-/// See the module.
+/// A command that runs on this node's share of the slots.
 #[derive(Debug)]
 pub struct FanOut {
     kind: Kind,
@@ -36,9 +40,9 @@ pub struct FanOut {
 enum Kind {
     /// `DBSIZE`, `KEYS` or `RANDOMKEY`.
     Shards(&'static Command, Vec<ShardId>),
-    /// The cursor, and what the node answers for now.
+    /// `SCAN`, with its cursor and the slots that this node now serves.
     Scan(u64, Share),
-    /// Up to that many keys of the slot, or else their number.
+    /// Lists up to this many keys of the slot, or counts them without a limit.
     Slot(Slot, Option<usize>),
     /// A change of function libraries, which another primary may have made already.
     Libraries,
@@ -78,8 +82,9 @@ impl FanOut {
         }
     }
 
-    /// Its reply. A refusal raises the session's fence, like that of a batch. `now` is monotonic.
-    pub async fn run<N: Replicas + Host>(
+    /// Runs the command and returns its reply. As with a batch, a refusal makes the session refuse the rest of its pipeline. `now` is
+    /// monotonic.
+    pub async fn run<N: Replicas + TransactionHost>(
         self,
         node: &N,
         pool: &Pool,
@@ -119,7 +124,7 @@ struct Client<'c, N> {
     session: &'c mut Session,
 }
 
-impl<N: Replicas + Host> Client<'_, N> {
+impl<N: Replicas + TransactionHost> Client<'_, N> {
     async fn on_shards(
         &mut self,
         command: &Command,
@@ -135,14 +140,12 @@ impl<N: Replicas + Host> Client<'_, N> {
             commands.set_hang_up(&session.hang_up);
         };
         let requests = shards.into_iter().map(async |shard| {
-            if !session.stale && node.format().has(Feature::CrossShard) {
+            if !session.stale {
                 return unlocked::read(node, shard, &[], add).await;
             }
             let mut commands = Commands::default();
             add(&mut commands);
-            if session.stale {
-                commands.allow_stale();
-            }
+            commands.allow_stale();
             node.submit(shard, commands).await.outcome
         });
         let mut replies = Vec::new();
@@ -156,12 +159,10 @@ impl<N: Replicas + Host> Client<'_, N> {
         Ok(gather.gather(replies, self.node.random()))
     }
 
-    /// Tells the other nodes of a scan. Returns whether one of them knows of a recent scan under another assignment.
+    /// Announces a scan to the other nodes. Returns whether one of them knows of a recent scan that began under a different assignment of
+    /// slots to primaries. This scan must then cover all slots; see the module `scope`.
     async fn announce(&self, scan: &Scan) -> bool {
-        let Some(assignment) = scan
-            .assignment
-            .filter(|_| self.node.format().has(Feature::ScanAnnouncements))
-        else {
+        let Some(assignment) = scan.assignment else {
             return false;
         };
         let message = Message::Scan(assignment).encode();
@@ -185,7 +186,8 @@ impl<N: Replicas + Host> Client<'_, N> {
             }
         };
         if cursor == 0 && scan.start > 0 {
-            // This node may be down when the client begins at the next one.
+            // The scan has ended here. Announce it again, since this node may be down by the time the client starts to scan the next
+            // primary.
             self.announce(scan).await;
         }
         let cursor = Reply::Bulk(cursor.to_string().into_bytes().into());

@@ -1,40 +1,42 @@
-//! Decides what becomes of the data commands of one connection on the cluster port.
+//! Decides whether a data command on the cluster port runs here or is redirected.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::Slot;
-use commands::{Command, Reply};
+use engine::{Command, Reply};
 
 use super::scope::fingerprint;
 use super::topology::DEPUTY_SLOT;
 use super::{FanOut, Topology};
-use crate::Session;
+use crate::session::Session;
 
 /// Commands that arrive within this time after a redirect may have been sent before the client saw it.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
-/// An anonymous client that sends one command this often in a row, and for longer than [`IN_FLIGHT`], cannot follow its redirect.
+/// If a client that has not named its library is redirected for the same command this often in a row, and for longer than [`IN_FLIGHT`], it
+/// evidently cannot reach the target. Its commands for that target then run here.
 const REPEATS_MAX: u32 = 64;
 
-/// What to do with a command.
+/// The routing decision for a command.
 #[derive(Debug)]
 pub enum Routing {
-    /// Run it as on the ordinary port, which forwards it if necessary.
+    /// Run the command as on the ordinary port, which forwards it if necessary.
     Execute,
-    /// Refuse it with this `MOVED`.
+    /// Refuse the command with this `MOVED`.
     Moved(Reply<'static>),
     /// Run this instead, once all earlier commands have their replies.
     FanOut(FanOut),
 }
 
-/// See the module.
+/// The routing state of one connection.
 pub struct Router {
-    /// The front end replaces it between rounds.
+    /// The front end replaces the topology between its passes over the connection's input.
     pub topology: Arc<Topology>,
     /// The client has not named its library. The front end keeps this current.
     pub is_anonymous: bool,
-    /// The client is resending commands for these slots elsewhere. Later ones must not overtake those by running here.
+    /// The slots for which the client was recently redirected. It is resending those commands elsewhere, so later commands for these slots
+    /// are redirected too, or they could overtake them by running here.
     redirected: BTreeSet<Slot>,
     redirected_at: Duration,
     repeated: Repeated,
@@ -42,7 +44,7 @@ pub struct Router {
     unreachable: BTreeSet<String>,
 }
 
-/// The last redirect, and its identical predecessors.
+/// The last redirected command, and how often and since when the same one has been redirected in a row.
 #[derive(Default)]
 struct Repeated {
     fingerprint: u64,
@@ -84,7 +86,8 @@ impl Router {
         }
     }
 
-    /// Whether the client uses this node as the deputy, and not as a replica.
+    /// Whether the client takes this replica for a primary, because it was shown this node as the deputy: the replica of
+    /// a sole primary that anonymous clients see as the primary of one slot.
     pub fn is_at_deputy(&self, session: &Session) -> bool {
         self.is_anonymous && self.topology.is_deputy() && !session.read_only
     }
@@ -97,7 +100,8 @@ impl Router {
         args: &[&[u8]],
         now: impl Fn() -> Duration,
     ) -> Routing {
-        // The rest of a refused pipeline must not run on another node either.
+        // While the session refuses the rest of a pipeline, let the ordinary path refuse this command. A redirect would let it run on
+        // another node.
         if session.fence.is_raised() {
             return Routing::Execute;
         }
@@ -124,7 +128,9 @@ impl Router {
         let in_transaction =
             session.queued().is_some() || session.watched() > 0 || session.awaits_watch();
         let primary = &topology.members[span.primary];
-        // phpredis reloads its map only when it is sent to a node that it knows as a replica, such as the stand-in.
+        // Normally a redirect goes only to a confirmed leader: one that leads the shard in this node's Raft term or a later one, with the
+        // same slot map. The exception is a deputy whose primary is gone: it sends anonymous clients to the replica that stands in, because
+        // phpredis reloads its map only when it is redirected to a node that it knows as a replica.
         let has_target = span.is_confirmed || topology.has_lost_primary && self.is_anonymous;
         let is_forwarded = !has_target
             || topology.is_deputy() && slot.number() == DEPUTY_SLOT

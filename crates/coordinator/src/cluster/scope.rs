@@ -1,10 +1,10 @@
-//! The slots that a node answers for, and SCAN cursors that remember them.
+//! The slots that a node serves (its *scope*), and SCAN cursors that record them.
 //!
-//! A client scans each primary once. If slots changed their primary meanwhile, neither the old nor the new one would return
-//! their keys. Two rules prevent that; where in doubt, a scan covers all slots, and the client gets keys twice.
-//! - The low bits of a cursor name the scope in which its scan began, and the scan keeps to that scope.
-//! - The scopes of the primaries add up only if all scans began under one *assignment* of slots to primaries. So nodes tell each
-//!   other of their scans, and one that begins soon after a scan under another assignment covers all slots.
+//! A client scans each primary once. If slots changed their primary meanwhile, neither the old nor the new one might return their keys. Two
+//! rules prevent that; when in doubt, a scan covers all slots, and the client gets keys twice.
+//! - The low bits of a cursor (its *tag*) identify the scope in which its scan began, and the scan stays within that scope.
+//! - The scopes of the primaries add up only if all scans began under one *assignment* of slots to primaries. So nodes announce their scans
+//!   to each other, and a scan that begins soon after one under another assignment covers all slots.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use base::{Rng, Slot};
 use keyspace::Keyspace;
 
-/// The bits of a cursor that hold the tag of its scope. They replace the last bits of a hash, so a scan may repeat a key, but
-/// skips none.
+/// The bits of a cursor that hold its tag. They overwrite the low bits of the scan position, which is thereby rounded down. So a scan may
+/// repeat a key, but skips none.
 const TAG_MASK: u64 = (1 << 20) - 1;
 /// The tag of a scan that covers all slots from its start.
 const ALL: u64 = 0;
@@ -21,7 +21,7 @@ const ALL: u64 = 0;
 const SCOPES_MAX: usize = 16;
 /// Stands for the assignment of a scan whose tag is not known.
 const UNKNOWN: u64 = 0;
-/// How long a client may take from one primary to the next.
+/// The longest pause that a client is assumed to make between scanning one primary and the next.
 const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 /// A hash that is equal on all nodes.
@@ -68,7 +68,7 @@ impl Scope {
     }
 }
 
-/// A node's scope under an assignment.
+/// The slots that a node serves under one assignment of slots to primaries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Share {
     pub(super) scope: Scope,
@@ -77,19 +77,19 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// It follows from the content, so a replica of the same primary understands it too.
+    /// The tag for cursors: a hash of the scope and the assignment, so that any replica of the same primary computes the same one.
     fn tag(&self) -> u64 {
         let bounds = self.scope.0.iter().flat_map(|it| [*it.start(), *it.end()]);
         fingerprint(bounds.map(u64::from).chain([self.assignment])) & TAG_MASK
     }
 }
 
-/// What a node knows of the scans on the cluster ports. Times are monotonic.
+/// A node's record of recent scans on the cluster ports. Times are monotonic.
 #[derive(Debug, Default)]
 pub struct Scans {
-    /// The shares in which scans of this node began, with their tags; the last used one last.
+    /// The shares in which scans of this node began, with their tags, from least to most recently used.
     shares: Vec<(u64, Share)>,
-    /// The two assignments under which any node has scanned last, and when; the later one first.
+    /// The last two assignments under which any node has scanned, with the times, newest first.
     recent: [Option<(u64, Duration)>; 2],
 }
 
@@ -145,7 +145,7 @@ impl Scans {
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) scope: Scope,
-    /// The assignment under which it began, if it leaves slots to other primaries.
+    /// The assignment under which the scan began, if it leaves slots to other primaries.
     pub(super) assignment: Option<u64>,
     tag: u64,
     pub(super) start: u64,
@@ -161,7 +161,8 @@ impl Scan {
         }
     }
 
-    /// The client's cursor for going on at `position`. `None` if that would repeat this call.
+    /// The client's cursor to continue at `position`. Returns `None` if that position, rounded down to make room for the tag, is not past
+    /// this call's start, so that the client would make no progress.
     pub(super) fn cursor(&self, position: u64) -> Option<u64> {
         let rounded = position & !TAG_MASK;
         (rounded > self.start).then_some(rounded | self.tag)

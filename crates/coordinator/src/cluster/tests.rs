@@ -1,8 +1,8 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use base::{Format, NodeId, Rng, ShardId, Slot, SlotMap, SlotRange, Timestamp};
-use commands::Reply;
+use base::{NodeId, Rng, ShardId, Slot, SlotMap, SlotRange, Timestamp};
+use engine::Reply;
 use keyspace::Keyspace;
 
 use super::scope::{Scope, Share};
@@ -69,7 +69,7 @@ fn view_after(old: &Topology, nodes: &[Announcement], own: usize, map: &SlotMap)
         members: 4,
     };
     discovery.observe(Duration::ZERO, &seen);
-    old.next(&discovery, &seen, map, Format::LATEST)
+    old.next(&discovery, &seen, map)
 }
 
 fn view(nodes: &[Announcement], own: usize) -> Topology {
@@ -101,7 +101,7 @@ impl Client {
 
     fn route(&mut self, call: &str) -> String {
         let args: Vec<&[u8]> = call.split(' ').map(str::as_bytes).collect();
-        let command = commands::by_name(args[0]).unwrap();
+        let command = engine::by_name(args[0]).unwrap();
         match (self.router).route(&self.session, command, &args, || self.now) {
             Routing::Execute => "runs".into(),
             Routing::FanOut(_) => "fans out".into(),
@@ -111,7 +111,7 @@ impl Client {
     }
 
     fn multi(&mut self) {
-        self.session.transaction = Some(Transaction::new(self.session.db, &self.session.watch));
+        self.session.transaction = Some(Transaction::new(self.session.db));
     }
 }
 

@@ -1,7 +1,8 @@
 //! One node's view of the cluster in the terms of Redis Cluster, where each node has one role.
 //!
-//! A node that leads shards is their primary. Every other node is a replica of one primary. A shard without a listed leader gets
-//! a stand-in, which forwards. All of this is a function of the announcements, so nodes agree once these have arrived.
+//! A node that leads shards is their primary. Every other node is a replica of one primary. If a shard's leader is unknown or not among the
+//! listed nodes, another node is shown as its primary: a *stand-in*, which forwards the commands. All of this is a function of the nodes'
+//! announcements, so nodes agree once these have arrived.
 //!
 //! phpredis and redisc replace a dead primary only by asking another primary. So a sole primary gets a *deputy*: a replica that
 //! *anonymous* clients, which do not name their library, see as the primary of one slot.
@@ -10,24 +11,25 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use base::{Feature, Format, ShardId, Slot, SlotMap};
+use base::{ShardId, Slot, SlotMap};
 
 use super::scope::{Scope, Share, fingerprint};
-use crate::sentinel::{Announcement, Discovery, Health, Observation, Transport};
+use crate::announcement::Announcement;
+use crate::sentinel::{Discovery, Health, Observation, Transport};
 
-/// The deputy forwards the commands for this slot, which is the last one.
+/// The slot of which anonymous clients see the deputy as the primary: the last one. The deputy forwards its commands.
 pub(super) const DEPUTY_SLOT: u16 = Slot::COUNT as u16 - 1;
 
 /// A node that cluster clients can use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// 40 hexadecimal digits: its `run_id`.
+    /// The node's `run_id`: 40 hexadecimal digits.
     pub id: String,
     /// A name or an IP address, without brackets.
     pub host: String,
-    /// Its cluster port.
+    /// The node's cluster port.
     pub port: u16,
-    /// The index of its primary, or its own.
+    /// The member index of the node's primary, or its own index if it is a primary.
     pub(super) primary: usize,
     /// The highest term among the shards that it leads.
     pub(super) epoch: u64,
@@ -40,31 +42,31 @@ pub(super) struct Span {
     pub(super) shard: ShardId,
     /// An index into the members.
     pub(super) primary: usize,
-    /// The primary leads the shard in this node's term or a later one, and uses the same slot map. Terms rise along such
-    /// redirects, so they form no loop.
+    /// Clients may be redirected to the primary: it leads the shard in this node's Raft term or a later one, and uses the same slot map.
+    /// Terms never fall along such redirects, so they form no loop.
     pub(super) is_confirmed: bool,
     /// This node has a replica of the shard.
     pub(super) is_held: bool,
 }
 
-/// See the module.
+/// The members and slot ranges that the cluster port reports to clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
     pub(super) transport: Transport,
     /// In the order of their node ids.
     pub(super) members: Vec<Member>,
     pub(super) own: usize,
-    /// This node only sends its clients to the others, which do not list it.
+    /// This node is too slow to serve. It only redirects its clients to the other nodes, which do not list it.
     pub(super) is_sick: bool,
     /// Empty while this node cannot serve.
     pub(super) spans: Vec<Span>,
-    /// What this node answers for, or did when it could last serve.
+    /// The slots that this node serves, or served when it was last up.
     pub(super) share: Share,
-    /// The shards that own only keys of families. The primary of slot 0 answers for them.
+    /// The shards that own no slots, but only key families (key prefixes with an owner of their own). The primary of slot 0 serves them.
     unlisted: BTreeSet<ShardId>,
-    /// Each shard of which this node is the primary has replicas on at least so many other members.
+    /// Each shard of which this node is the primary has replicas on at least this many other members.
     copies: usize,
-    /// An index into the members.
+    /// The member index of the deputy, if there is one.
     pub(super) deputy: Option<usize>,
     /// This node is the deputy, its primary is gone, and no successor is elected yet.
     pub(super) has_lost_primary: bool,
@@ -73,7 +75,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// That of a node that does not serve yet; `None` if it has no cluster port.
+    /// The topology of a node that does not serve yet; `None` if it has no cluster port.
     pub fn new(own: &Announcement) -> Option<Topology> {
         let mut transports = [Transport::Plain, Transport::Tls].into_iter();
         transports.find_map(|transport| {
@@ -93,20 +95,14 @@ impl Topology {
         })
     }
 
-    /// The topology that follows this one.
+    /// Computes the next topology from the current announcements.
     ///
-    /// A node that is cut off lists no slots. It would otherwise stand in for all shards, and clients would forget the others.
+    /// A partitioned node lists no slots. It would otherwise stand in for all shards, and clients would forget the other nodes.
     #[must_use]
-    pub fn next(
-        &self,
-        discovery: &Discovery,
-        seen: &Observation,
-        map: &SlotMap,
-        format: Format,
-    ) -> Topology {
+    pub fn next(&self, discovery: &Discovery, seen: &Observation, map: &SlotMap) -> Topology {
         let own = discovery.own();
         let mut leaders = seen.leaders.iter().flatten();
-        // The health changes only after a timeout.
+        // Check the connections directly, because `own.health` reflects a partition only after a timeout.
         let is_isolated = 2 * seen.reachable.len() <= seen.members
             && !leaders.any(|leader| seen.reachable.contains(leader));
         let is_sick =
@@ -158,8 +154,9 @@ impl Topology {
                 scope: next.scope_of(next.own().primary),
             };
         }
-        if format.has(Feature::Deputy) && next.primaries().count() == 1 {
-            // Stand-ins come from the other end, and usually the next leader too. phpredis reloads its map only for such a node.
+        if next.primaries().count() == 1 {
+            // The last replica is chosen because stand-ins, and usually the next leader, come from the start of the list. phpredis reloads
+            // its map only when it is redirected to a node that it knows as a replica.
             next.deputy = next.replicas_of(next.own().primary).last();
         }
         if self.is_deputy() && next.is_deputy() {
@@ -170,7 +167,8 @@ impl Topology {
         next
     }
 
-    /// Whether anonymous clients take this replica for a primary. It must add nothing to their totals over all primaries.
+    /// Whether this replica is the deputy, which anonymous clients take for a primary. They add up `DBSIZE` and `KEYS` over all primaries,
+    /// so it must report no keys to them.
     #[inline]
     pub(super) fn is_deputy(&self) -> bool {
         self.deputy == Some(self.own)
@@ -197,12 +195,13 @@ impl Topology {
         self.replicas_of(self.own).map(|index| &self.members[index])
     }
 
-    /// As many of these as `WAIT` can count. Redisson waits for `connected_slaves` after each lock.
+    /// The replicas of this node, limited to the number that `WAIT` can count. After taking a lock, Redisson calls `WAIT` for as many
+    /// replicas as `connected_slaves` shows.
     pub fn connected_replicas(&self) -> impl Iterator<Item = &Member> {
         self.own_replicas().take(self.copies)
     }
 
-    /// The shards that this node answers for: its own, or as a replica those of its primary.
+    /// The shards that this node serves: its own, or as a replica those of its primary.
     pub fn own_shards(&self) -> BTreeSet<ShardId> {
         let spans = self.spans_of(self.own().primary);
         let is_first = (self.spans.first()).is_some_and(|it| it.primary == self.own().primary);
@@ -210,15 +209,15 @@ impl Topology {
         spans.map(|span| span.shard).chain(unlisted).collect()
     }
 
-    /// Whether the slot is in one of these, or was when this node could last serve.
+    /// Whether the slot is in one of [`Topology::own_shards`], or was when this node was last up.
     pub fn answers_for(&self, slot: Slot) -> bool {
         self.share.scope.contains(slot)
     }
 
     /// Whether connections with `SSUBSCRIBE` to a channel of this slot are closed when this topology replaces `old`.
     ///
-    /// Clients subscribe again at the slot's new primary, and keep their connection to a node that is still a primary. They would
-    /// get each message twice.
+    /// That is so if this node has lost the slot but is still a primary. Clients then subscribe again at the slot's new primary, but also
+    /// keep their connection to this node, and so would get each message twice.
     pub fn ends_subscriptions(&self, old: &Topology, slot: Slot) -> bool {
         old.answers_for(slot) && !self.answers_for(slot) && self.own_primary().is_none()
     }
@@ -298,7 +297,8 @@ fn spans(own: &Announcement, nodes: &[&Announcement], map: &SlotMap) -> Vec<Span
         .collect()
 }
 
-/// The node itself if it has slots, or else the primary of which it holds the most shards.
+/// The primary to list a node under: the node itself if it has slots, or else the primary with the most shards of which this node has a
+/// replica.
 fn primary_of(index: usize, node: &Announcement, primaries: &BTreeMap<ShardId, usize>) -> usize {
     let mut held: BTreeMap<usize, usize> = BTreeMap::new();
     for (shard, primary) in primaries {

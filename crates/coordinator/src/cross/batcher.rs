@@ -1,8 +1,12 @@
-//! Runs the cross-shard requests of one thread's connections together (format 3). See ADR 39.
+//! Commits the cross-shard requests of one thread's connections together. See ADR 39.
 //!
-//! Connections add their commands to a `draft` as its `member`s. One batch of `writes` at a time collects its votes, and one of
-//! `reads` is in flight. The `lane` of each kind decides when the next one begins.
-//! Members with hot keys go to the `arbiter`, and then are `queued` together. Large batches of reads also go to `followers`.
+//! - `draft` is a batch under construction. A `member` is one connection's share of it, and each command or MULTI is an atomic *unit*.
+//! - `writes` and `reads` run a batch. At most one batch of each kind waits for the shards' answers at a time, and the `lane` of that kind
+//!   decides when the next one begins.
+//! - `arbiter` forwards members with hot keys to one node, the *arbiter*, and `receipt` recovers their outcome if that node fails.
+//! - `queued` lets commands that keep conflicting queue for their locks together.
+//!
+//! Large batches of reads may also go to followers.
 
 pub(crate) mod arbiter;
 mod draft;
@@ -20,8 +24,8 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use base::{ShardId, Timestamp};
-use commands::cross::batch::Token;
-use commands::cross::commit::DONE;
+use engine::cross::batch::Token;
+use engine::cross::commit::DONE;
 use keyspace::TransactionId;
 use shard::{Commands, HangUp};
 
@@ -30,17 +34,17 @@ use self::draft::Draft;
 use self::lane::Lane;
 use super::commit::with_ids;
 use super::{contenders, send_all};
-use crate::Host;
-use crate::host::InFlight;
+use crate::cross::TransactionHost;
+use crate::futures::InFlight;
 use crate::reads::remote::Followers;
 
-/// A shard learns of finished transactions with the next one, or after this time.
+/// The ids of finished transactions go to a shard with the next commit there, or in a `DONE` request of their own after this time.
 const DONE_DELAY: Duration = Duration::from_millis(100);
 
-/// The pause between two looks of [`Batcher::close`], in which the last answers leave.
+/// The polling interval of [`Batcher::close`], which also gives the last answers time to be sent.
 const CLOSING_PAUSE: Duration = Duration::from_millis(5);
 
-/// See the module. [`Batcher::run`] must be polled for as long as the thread has connections.
+/// The batches of one thread. [`Batcher::run`] must be polled for as long as the thread has connections.
 #[derive(Default)]
 pub struct Batcher {
     pub(super) writes: Lane,
@@ -48,27 +52,30 @@ pub struct Batcher {
     pub(super) contention: Contention,
     followers: Followers,
     generations: receipt::Generations,
-    /// The highest epoch that a shard has asked any transaction of this thread for.
+    /// The epoch for this thread's transaction ids: the highest that any shard has required. A shard raises its epoch when recovery aborts
+    /// a transaction, and refuses ids with an older one, so that a delayed request cannot commit that transaction.
     pub(super) epoch: Cell<u64>,
-    /// The time of the last batch of writes.
+    /// The timestamp at which the last batch of writes ran its commands.
     time: Cell<Timestamp>,
-    /// Each shard's answer to the last batch of reads.
+    /// For each shard, the token that identifies its state when it answered the last batch of reads. The next batch sends it back, so that
+    /// the shard can report the keys that have changed since.
     tokens: RefCell<BTreeMap<ShardId, Token>>,
-    /// The transactions whose decisions each shard may drop, and since when.
+    /// For each shard, the finished transactions whose commit records (*decisions*) it may drop, and when the first of them was added.
     done: RefCell<BTreeMap<ShardId, (Duration, Vec<TransactionId>)>>,
     is_flushing: Cell<bool>,
-    /// They go next once the thread's transaction has left the queues of locks.
+    /// The commands that will queue for their locks together, in the next transaction of `queued`. That transaction begins once the current
+    /// one has its locks.
     waiters: RefCell<Vec<queued::Waiter>>,
     is_queued: Cell<bool>,
-    /// Until then, a transaction that only reads begins by taking locks, because a slow one has read in vain.
+    /// Until this time, a read-only transaction takes locks first, because a slow optimistic read has failed validation.
     pub(super) reads_lock_until: Cell<Duration>,
-    /// The silent shards to probe for the members of other threads, and whether that has begun.
+    /// The unresponsive shards that this thread must probe because it is the arbiter for others. The value is true once the probe was sent.
     probes: RefCell<BTreeMap<ShardId, bool>>,
-    /// Those that have not begun.
+    /// The tasks for blocked clients that have not begun.
     tasks: RefCell<VecDeque<contenders::Task>>,
     /// The number of batches of writes that have begun and not ended.
     running: Cell<usize>,
-    /// It takes no more members from other threads.
+    /// Set when the node stops. Members from other threads are then refused.
     is_closed: Cell<bool>,
     waker: RefCell<Option<Waker>>,
 }
@@ -83,15 +90,15 @@ enum Job {
 }
 
 impl Batcher {
-    /// One that asks followers from so many reads of a shard on.
+    /// Creates a batcher that uses followers once a batch has `commands_min` reads for a shard.
     pub fn with_followers_from(commands_min: usize) -> Batcher {
         let mut batcher = Batcher::default();
         batcher.followers.commands_min = commands_min;
         batcher
     }
 
-    /// Sends the batches of this host's [`Host::batcher`].
-    pub async fn run(host: &impl Host) -> ! {
+    /// Sends the batches of this host's [`TransactionHost::batcher`].
+    pub async fn run(host: &impl TransactionHost) -> ! {
         let batcher = host.batcher();
         let run = async |job| match job {
             Job::Write(draft) => {
@@ -104,7 +111,7 @@ impl Batcher {
             Job::Contend(task) => Box::pin(task.run(host)).await,
             Job::Probe(shard) => {
                 let mut probe = with_ids(&DONE, []);
-                impatient(&mut probe);
+                fail_fast(&mut probe);
                 drop(batcher.writes.silence.ask(host, shard, probe).await);
                 batcher.probes.borrow_mut().remove(&shard);
             }
@@ -125,15 +132,17 @@ impl Batcher {
         .await
     }
 
-    /// Answers [`Message::Batch`](crate::message::Message::Batch). A receipt is its epoch and the digest of its routing.
+    /// Answers [`Message::Batch`](crate::message::Message::Batch) as the arbiter. `terms` has a random seed, and the client's number plus 1
+    /// if the simulator traces it, or else 0. `receipt` is set if the sender wants the shards to record the outcome under an id. It has the
+    /// epoch of that id, and a hash of the shards to which the sender routes the keys.
     pub async fn arbitrate(
-        host: &impl Host,
+        host: &impl TransactionHost,
         terms: (u64, u64),
         receipt: Option<(u64, u64)>,
         commands: &[u8],
     ) -> Vec<u8> {
         let (batcher, shards) = (host.batcher(), (0..host.routing().shards()).map(ShardId));
-        // This thread may have no client of its own that would notice when they are back.
+        // This thread may have no client of its own that would notice when an unresponsive shard recovers.
         for shard in shards.filter(|it| batcher.writes.silence.is_silent(*it)) {
             batcher.probes.borrow_mut().entry(shard).or_default();
             batcher.wake();
@@ -141,8 +150,8 @@ impl Batcher {
         arbiter::serve(host, terms, receipt, commands).await
     }
 
-    /// For a node that stops: refuses further requests to the arbiter, and waits until the others are answered and hold no locks.
-    pub async fn close(host: &impl Host) {
+    /// Prepares for shutdown: refuses further requests to the arbiter, and waits until the accepted ones are answered and hold no locks.
+    pub async fn close(host: &impl TransactionHost) {
         let batcher = host.batcher();
         batcher.is_closed.set(true);
         while batcher.running.get() > 0 || !batcher.writes.drafts.borrow().is_empty() {
@@ -169,7 +178,7 @@ impl Batcher {
             .or_else(|| flushes().then_some(Job::Flush))
     }
 
-    /// Runs a task for blocked clients, which must outlive each of them.
+    /// Runs a task that serves a queue of blocked clients. It runs here, so that it goes on when one of those clients disconnects.
     pub(super) fn start(&self, task: contenders::Task) {
         self.tasks.borrow_mut().push_back(task);
         self.wake();
@@ -179,7 +188,7 @@ impl Batcher {
         self.waker.take().into_iter().for_each(Waker::wake);
     }
 
-    /// A request of that kind has succeeded.
+    /// Marks a shard as responsive to reads, and with `has_writes` to writes too.
     #[inline]
     pub(super) fn note_answer(&self, shard: ShardId, has_writes: bool) {
         self.reads.silence.set(shard, false);
@@ -188,7 +197,7 @@ impl Batcher {
         }
     }
 
-    /// All these shards have run the transaction, and their replies are here.
+    /// Records that all these shards have run the transaction and replied, so they may drop its decision.
     pub(super) fn note_done(
         &self,
         id: TransactionId,
@@ -204,12 +213,12 @@ impl Batcher {
         }
     }
 
-    /// If the request that carries them fails, recovery drops the decisions.
+    /// Takes the ids of the decisions that a shard may drop. If the request that carries them fails, recovery drops the decisions.
     pub(super) fn take_done(&self, shard: ShardId) -> Vec<TransactionId> {
         self.done.borrow_mut().remove(&shard).unwrap_or_default().1
     }
 
-    async fn flush(&self, host: &impl Host) {
+    async fn flush(&self, host: &impl TransactionHost) {
         host.sleep(DONE_DELAY).await;
         let now = host.monotonic();
         let requests = (self.done.borrow_mut())
@@ -221,8 +230,9 @@ impl Batcher {
     }
 }
 
-/// Makes a request of many clients give up soon if its shard has no leader. Each of them then waits by itself, as long as it is connected.
-fn impatient(commands: &mut Commands) {
+/// Makes a request shared by many clients fail fast if its shard has no leader. Each client then waits on its own, as long as it is
+/// connected.
+fn fail_fast(commands: &mut Commands) {
     let hang_up = HangUp::default();
     hang_up.set();
     commands.set_hang_up(&hang_up);

@@ -1,28 +1,28 @@
 //! Blocking commands whose keys are in several shards.
 //!
-//! The command runs as a transaction that does not block, so it takes one element, from the first key that has one. While it finds
-//! nothing, a probe without effect blocks at each shard, and the first one to return starts another attempt. Probes stand in the
-//! same queues as other blocked clients, and an element wakes only the first of them. The clients of a node that have the same
-//! keys make their attempts [together](super::contenders).
+//! The command runs as a non-blocking transaction, so it takes one element, from the first key that has one. While it finds nothing, a
+//! probe without side effects blocks at each shard, and the first probe to return starts another attempt. Probes wait in the same queues as
+//! other blocked clients, and an element wakes only the first waiter. The clients of a node that have the same keys make their attempts
+//! [together](super::contenders).
 
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
 use std::task::{self, Poll, Waker};
 
-use base::{Db, Feature, ShardId, SlotMap};
-use commands::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait, found_nothing};
-use commands::cross::Halt;
-use commands::{Command, Reply};
+use base::{Db, ShardId, SlotMap};
+use engine::blocking::{ENDS, Probe, READY, READY_IN_GROUP, Wait, found_nothing};
+use engine::cross::Halt;
+use engine::{Command, Reply};
 use keyspace::Kind;
 use shard::{Commands, Refusal};
 
 use super::{Context, Pipeline, unlocked};
-use crate::Host;
-use crate::host::join_all;
+use crate::cross::TransactionHost;
+use crate::futures::join_all;
 
 /// Runs a blocking command once, without blocking. `None` if it finds nothing.
-pub(crate) async fn attempt<H: Host>(
+pub(crate) async fn attempt<H: TransactionHost>(
     context: &mut Context<'_, H>,
     command: &'static Command,
     db: Db,
@@ -35,8 +35,8 @@ pub(crate) async fn attempt<H: Host>(
     call.refusal().map_or(Ok(reply), Err)
 }
 
-/// Runs the command until it finds something, or `over` gives the reply.
-pub(crate) async fn wait<H: Host>(
+/// Runs the command until it finds something. If `over` resolves first, as on a timeout, its output is the reply.
+pub(crate) async fn wait<H: TransactionHost>(
     context: &mut Context<'_, H>,
     (command, db, args): (&'static Command, Db, Vec<&[u8]>),
     mut over: Pin<&mut impl Future<Output = Reply<'static>>>,
@@ -59,8 +59,9 @@ fn by_owner<'k>(keys: &[&'k [u8]], slots: &SlotMap) -> BTreeMap<ShardId, Vec<&'k
     all
 }
 
-/// As [`wait`], but returns `None` once a key may have moved. `args` is a copy of the call in which ids replace each `$`.
-async fn wait_at_owners<H: Host>(
+/// As [`wait`], but returns `None` once a key may have moved to another shard. `args` is a copy of the call. This function replaces each
+/// `$` of an XREAD in it with the stream's last id, so that a later call keeps the same starting point.
+async fn wait_at_owners<H: TransactionHost>(
     context: &mut Context<'_, H>,
     (command, db, call): (&'static Command, Db, &[&[u8]]),
     args: &mut [Vec<u8>],
@@ -82,10 +83,11 @@ async fn wait_at_owners<H: Host>(
         keys: &keys,
         has_probed: false,
     };
-    // They stay during later attempts, and so keep their places.
+    // Probes persist across attempts, and so keep their positions in the queues.
     let mut probes = BTreeMap::new();
     loop {
-        // Read before the attempt, so that no entry falls between it and the probes.
+        // An XREAD's probes wait for entries after these ids. Read them before the attempt, or an entry added just after it would wake no
+        // probe.
         let ends = match client.only_reads() {
             true => last_ids(context, db, &keys).await?,
             false => Some(BTreeMap::new()),
@@ -100,7 +102,7 @@ async fn wait_at_owners<H: Host>(
         let contenders = client.host.contenders().filter(|_| !client.only_reads());
         let (args, mut last) = (borrowed(args), None);
         let found = match contenders {
-            // What it took would reach nobody.
+            // The client is gone, so a popped element would be lost.
             Some(_)
                 if context.client().hang_up.has_given_up()
                     || context.client().hang_up.is_late() =>
@@ -108,7 +110,7 @@ async fn wait_at_owners<H: Host>(
                 Some(Reply::NullArray)
             }
             Some(contenders) => {
-                // Only the first attempt is made whatever the timeout.
+                // The client's timeout may cancel an attempt that is still queued, except for the first attempt, which always runs.
                 let ended = async {
                     match client.has_probed {
                         true => last = Some(over.as_mut().await),
@@ -141,7 +143,7 @@ async fn wait_at_owners<H: Host>(
         let ended = poll_fn(|task| {
             // A probe that is refused also leads to an attempt, which reports the refusal if it lasts.
             probes.retain(|_, probe| probe.as_mut().poll(task).is_pending());
-            // After the probes are queued, because its first poll reports the client as blocked.
+            // Poll `over` only after the probes are queued, because its first poll reports the client as blocked.
             if let Poll::Ready(reply) = over.as_mut().poll(task) {
                 return Poll::Ready(Some(reply));
             }
@@ -161,31 +163,21 @@ fn borrowed(args: &[Vec<u8>]) -> Vec<&[u8]> {
 }
 
 /// The reply of [`ENDS`] for streams of one shard.
-pub(crate) async fn ends_of<H: Host>(
+pub(crate) async fn ends_of<H: TransactionHost>(
     context: &Context<'_, H>,
     shard: ShardId,
     db: Db,
     keys: &[&[u8]],
 ) -> Result<Result<Reply<'static>, Halt>, Refusal> {
     let args = [&[ENDS.spec.name.as_bytes()], keys].concat();
-    if context
-        .client()
-        .format
-        .is_none_or(|it| it.lacks(Feature::CrossShard))
-    {
-        let response = context
-            .host
-            .submit(shard, Commands::at_once(&ENDS, db, &args));
-        return response.await.outcome.map(Halt::or_last);
-    }
     let add = |commands: &mut Commands| commands.push(&ENDS, db, &args);
     let replies = unlocked::read(context.host, shard, keys, add).await?;
     Ok(Halt::or_last(replies))
 }
 
-/// The id of each stream's last entry; `None` if they must be asked for again, by the current slot map.
+/// The id of each stream's last entry. Returns `None` if a shard has halted the read or was removed, and the caller must start over.
 async fn last_ids<'k>(
-    context: &mut Context<'_, impl Host>,
+    context: &mut Context<'_, impl TransactionHost>,
     db: Db,
     keys: &BTreeMap<ShardId, Vec<&'k [u8]>>,
 ) -> Result<Option<BTreeMap<&'k [u8], Vec<u8>>>, Refusal> {
@@ -200,7 +192,7 @@ async fn last_ids<'k>(
             Err(_) if context.has_lost_shards() => return Ok(None),
             Ok(Err(halt)) => return context.follow(shard, &halt).await.map(|_| None),
             Ok(Ok(Reply::Array(ids))) => ids,
-            // A key of another type has none, and the attempt reports it.
+            // A key of another type has no id, and the attempt reports the error.
             Ok(_) => continue,
             Err(refusal) => return Err(refusal),
         };
@@ -220,8 +212,8 @@ struct Group {
     min_idle: Option<u64>,
 }
 
-/// A blocked client. When it is dropped, it releases what its probes have reserved.
-struct Client<'c, H: Host> {
+/// A blocked client. A probe that returns reserves the key's data for this client, so dropping the client releases those reservations.
+struct Client<'c, H: TransactionHost> {
     host: &'c H,
     db: Db,
     kind: Kind,
@@ -231,8 +223,8 @@ struct Client<'c, H: Host> {
     has_probed: bool,
 }
 
-impl<H: Host> Client<'_, H> {
-    /// Whether it is an XREAD, which takes nothing from other clients.
+impl<H: TransactionHost> Client<'_, H> {
+    /// Whether the command is an XREAD, which consumes nothing that other clients wait for.
     fn only_reads(&self) -> bool {
         self.kind == Kind::Stream && self.group.is_none()
     }
@@ -251,7 +243,7 @@ impl<H: Host> Client<'_, H> {
                 vec![&b"xreadgroup"[..], b"group", &group.name, &token],
             ),
             None => (
-                commands::by_name(b"xread").expect("XREAD is a command"),
+                engine::by_name(b"xread").expect("XREAD is a command"),
                 vec![&b"xread"[..], b"count", b"1"],
             ),
         };
@@ -282,13 +274,13 @@ impl<H: Host> Client<'_, H> {
     }
 }
 
-impl<H: Host> Drop for Client<'_, H> {
+impl<H: TransactionHost> Drop for Client<'_, H> {
     fn drop(&mut self) {
         if !self.has_probed || self.only_reads() {
             return;
         }
         for (shard, keys) in self.keys {
-            // The first poll queues a request. The client's reply must not wait for the answer.
+            // Poll once, which queues the request, and drop the future: the client's reply must not wait for the release.
             let release = pin!(self.host.submit(*shard, self.ready(&keys[..1], true)));
             drop(release.poll(&mut task::Context::from_waker(Waker::noop())));
         }

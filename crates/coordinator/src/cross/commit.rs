@@ -1,36 +1,41 @@
-//! Collects votes, and has the participants decide (format 3). `commands::cross::commit` has their part. See ADR 39.
+//! Collects the votes of a transaction's participants, and drives the commit. `engine::cross::commit` has the shards' side. See ADR 39.
+//!
+//! A participant that votes to commit holds its locks. The coordinator then sends `RUN` to all of them, and the first `RUN` that is applied
+//! anywhere *decides* the transaction. `SEAL` makes a participant refuse a `RUN` unless that is marked as already decided.
 
 use std::time::Duration;
 
 use base::ShardId;
-use commands::cross::commit::{RUN, Run, SEAL, Standing};
-use commands::cross::protocol;
-use commands::{Command, Reply};
+use engine::cross::commit::{RUN, Run, SEAL, Standing};
+use engine::cross::protocol;
+use engine::{Command, Reply};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
 use super::{request, send};
-use crate::Host;
-use crate::host::{InFlight, META, within};
+use crate::cross::TransactionHost;
+use crate::futures::{InFlight, within};
+use crate::host::{Host, META};
 
-/// How often a step that can be repeated is sent before its answer counts as lost.
+/// How often an idempotent request is sent before its answer counts as lost.
 const SENDS_MAX: u32 = 3;
-/// The pause before such a step is sent again to a shard without a leader.
+/// The pause before such a request is sent again to a shard without a leader.
 const RETRY: Duration = Duration::from_millis(100);
 /// How long the other participants wait for shard 0 to run a transaction that publishes.
 const HEAD_START: Duration = Duration::from_millis(500);
 
-/// What became of a transaction.
+/// The outcome of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum CommitOutcome {
     Committed,
-    /// It has not run and never will; the caller releases it. Without a refusal, it has outlived its timeout.
+    /// The transaction has not run and never will; the caller releases its locks. `None` means that no shard refused a request, but
+    /// recovery ended the transaction after its timeout.
     Aborted(Option<Refusal>),
-    /// Only recovery can tell, and release it.
+    /// Only recovery can determine the outcome, and release the locks.
     Unknown,
 }
 
-/// The answers that arrive in time. The other requests stay in flight.
+/// Collects the answers that arrive within the timeout. The other requests stay in flight.
 pub(super) async fn collect<F: Future>(
     host: &impl Host,
     requests: &mut InFlight<F>,
@@ -46,29 +51,30 @@ pub(super) async fn collect<F: Future>(
     answers
 }
 
-/// What a participant has shown.
+/// The state of a transaction at one participant.
 enum Report {
-    /// It has run the transaction; the replies, unless they are lost.
+    /// The participant has run the transaction. The replies are included, unless they are lost.
     Ran(Option<Vec<Reply<'static>>>),
     /// The coordinator's [`RUN`] has had no effect there, and will have none.
     NotRun(Option<Refusal>),
-    /// It has run the transaction, and may have kept the replies.
+    /// The participant has run the transaction, and a repeated [`RUN`] may return the replies.
     Decided,
     Unknown,
 }
 
-/// Has the `voters` run a transaction; each comes with the generation of its ballot. `complete` finishes each request, and learns
-/// whether the transaction is decided by then. If it commits, `deliver` gets the replies of each voter as they arrive.
+/// Commits a transaction at the `voters`. Each comes with the generation from its vote: while a shard's generation is unchanged, it has
+/// dropped no record of this transaction. `complete` adds the client's state to each request, and is passed whether the transaction is
+/// decided by then. On commit, `deliver` gets each voter's replies as they arrive.
 ///
-/// If it `publishes`, shard 0 goes first: its messages then precede those of any transaction that waits for its locks.
-/// If it `outlasts_outage`, it waits for shards without a majority as a [pop](Commands::outlast_outage) does.
-pub(super) async fn decide<H: Host>(
+/// If `publishes` is set, shard 0 goes first, so that the Pub/Sub messages precede those of any transaction that waits for these locks. If
+/// `outlasts_outage` is set, the commit waits for shards without a majority, as a [pop](Commands::outlast_outage) does.
+pub(super) async fn decide<H: TransactionHost>(
     host: &H,
     (run, publishes, outlasts_outage): (&Run, bool, bool),
     voters: &[(ShardId, u64)],
     complete: impl Fn(&mut Commands, bool),
     mut deliver: impl FnMut(ShardId, Option<Vec<Reply<'static>>>),
-) -> Fate {
+) -> CommitOutcome {
     let until = host.monotonic() + Commands::OUTAGE * u32::from(outlasts_outage);
     let step = async |(shard, generation): (ShardId, u64), is_decided| {
         let commands = || {
@@ -90,36 +96,41 @@ pub(super) async fn decide<H: Host>(
         false => Vec::new(),
     };
     (others.into_iter()).for_each(|voter| steps.push(step(voter, false)));
-    let (mut fate, mut behind, mut finished) = (Fate::Aborted(None), Vec::new(), 0);
+    let (mut result, mut unfinished, mut finished) = (CommitOutcome::Aborted(None), Vec::new(), 0);
     while !steps.is_empty() || !early.is_empty() {
         for (voter, was_decided, report) in early.drain(..).chain(steps.next().await) {
-            fate = match (&report, fate) {
-                (Report::Ran(_) | Report::Decided, _) | (_, Fate::Committed) => Fate::Committed,
-                (Report::NotRun(new), Fate::Aborted(old)) => Fate::Aborted(old.or(*new)),
-                _ => Fate::Unknown,
+            result = match (&report, result) {
+                (Report::Ran(_) | Report::Decided, _) | (_, CommitOutcome::Committed) => {
+                    CommitOutcome::Committed
+                }
+                (Report::NotRun(new), CommitOutcome::Aborted(old)) => {
+                    CommitOutcome::Aborted(old.or(*new))
+                }
+                _ => CommitOutcome::Unknown,
             };
             match report {
                 Report::Ran(replies) => {
                     finished += 1;
                     deliver(voter.0, replies);
                 }
-                // It commits through recovery. Its keys stay locked until then.
+                // This participant commits through recovery. Its keys stay locked until then.
                 _ if was_decided => deliver(voter.0, None),
-                _ => behind.push(voter),
+                _ => unfinished.push(voter),
             }
         }
-        if fate == Fate::Committed {
-            (behind.drain(..)).for_each(|voter| steps.push(step(voter, true)));
+        if result == CommitOutcome::Committed {
+            (unfinished.drain(..)).for_each(|voter| steps.push(step(voter, true)));
         }
     }
     if finished == voters.len() {
         let shards = voters.iter().map(|(shard, _)| *shard);
         host.batcher().note_done(run.id, shards, host.monotonic());
     }
-    fate
+    result
 }
 
-/// Sends the coordinator's only [`RUN`] to a participant.
+/// Sends [`RUN`] to a participant while the transaction is undecided. It is never resent: if its answer is lost, `SEAL` finds out whether
+/// it ran.
 async fn propose(
     host: &impl Host,
     id: TransactionId,
@@ -130,7 +141,8 @@ async fn propose(
     match send(host, shard, run).await.map(Standing::of) {
         Ok(Some(Standing::Applied(replies))) => Report::Ran(Some(replies)),
         Ok(Some(Standing::Decided(_))) => Report::Ran(None),
-        // Had another participant made it run here, that one would show it too.
+        // `Absent` could also mean that recovery has run the transaction here. But then another participant has decided it, and reports
+        // that.
         Ok(Some(Standing::Sealed | Standing::Absent(_))) => Report::NotRun(None),
         Err(refusal) if refusal != Refusal::Uncertain => Report::NotRun(Some(refusal)),
         Ok(None) | Err(_) => match repeat(host, shard, || with_ids(&SEAL, [id]), until).await {
@@ -144,7 +156,7 @@ async fn propose(
     }
 }
 
-/// Has a participant run a transaction that another one has run.
+/// Sends [`RUN`] to a participant after the transaction has committed at another one.
 async fn finish(
     host: &impl Host,
     shard: ShardId,
@@ -158,7 +170,7 @@ async fn finish(
     }
 }
 
-/// `None` without an answer.
+/// Seals a transaction at a shard, so that the coordinator's late [`RUN`] is refused there. Returns `None` without an answer.
 pub(super) async fn seal(host: &impl Host, shard: ShardId, id: TransactionId) -> Option<Standing> {
     repeat(host, shard, || with_ids(&SEAL, [id]), Duration::ZERO).await
 }
@@ -168,7 +180,7 @@ pub(super) fn with_ids(step: &Command, ids: impl IntoIterator<Item = Transaction
     request(step, &protocol::ids_argument(ids))
 }
 
-/// Sends a step that can be repeated, and waits for a leader `until` then; `None` without an answer.
+/// Sends an idempotent request with retries, and waits for a leader up to the time `until`. Returns `None` without an answer.
 pub(super) async fn repeat(
     host: &impl Host,
     shard: ShardId,

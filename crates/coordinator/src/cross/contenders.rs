@@ -1,11 +1,11 @@
-//! Makes the attempts of a node's blocked clients on the same keys together, in the order in which they came to try.
+//! Combines the attempts of a node's clients that are blocked on the same keys, in arrival order.
 //!
-//! By themselves they would conflict with each other, and each element would cost a commit. So they wait in a queue, and one task
-//! at a time runs the commands in it as a transaction. That task belongs to a thread's [`Batcher`](super::Batcher), so no client
-//! ends it by hanging up.
+//! Separate attempts would conflict with each other, and each element would cost a commit. So the clients (*members*) wait in a queue, and
+//! one task at a time runs the queued commands as a transaction. The task belongs to a thread's [`Batcher`](super::Batcher), so a
+//! disconnecting client does not cancel it.
 //!
-//! An attempt *takes* its members once it has its locks. Until then they can leave. After that, a member that times out waits for
-//! the result, and one that hangs up or is withdrawn ends the attempt unless it is decided.
+//! An attempt *takes* its members once it has its locks. Until then they can leave the queue. After that, a member that times out waits for
+//! the result, and one that disconnects or is unblocked aborts the attempt, unless the commit is already decided.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,67 +14,68 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::task::{Poll, Waker};
 
-use base::{Db, Feature, Format, ShardId, lock};
-use commands::{Command, Reply, log};
+use base::{Db, Format, ShardId, lock};
+use engine::{Command, Reply, log};
 use shard::{Caller, HangUp, Refusal};
 
-use super::plan::Failure;
+use super::split::Failure;
 use super::transaction::{ATTEMPTS_MAX, Body, Transaction};
 use super::{Call, Client, Context, Shared};
-use crate::{Host, refusals};
+use crate::cross::TransactionHost;
+use crate::refusals;
 
 /// The most members of an attempt.
 const MEMBERS_MAX: usize = 256;
-/// The same without [`Feature::LinearSpeculation`], when each of them takes its own steps.
-const MEMBERS_MAX_IN_FORMAT_2: usize = 8;
 
-/// See the module. All threads of a node share one. It has an entry for each blocked client that is making an attempt.
+/// The queues of blocked clients, shared by all threads of a node. There is an entry for each client that is making an attempt.
 #[derive(Default)]
 pub struct Contenders(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The members by their tickets. A queue exists for as long as its [`Task`].
+    /// For each queue, its members by *ticket*, a number that gives their order of arrival. A queue exists for as long as its [`Task`].
     queues: BTreeMap<Name, BTreeMap<u64, Member>>,
-    /// For those that have left their queue, with the shards that were written to.
+    /// The answers for members that have left their queue, by ticket, with the shards that were written to.
     answers: BTreeMap<u64, (Answer, Vec<ShardId>)>,
     tickets: u64,
 }
 
 type Answer = Result<Reply<'static>, Refusal>;
 
-/// What the members of a queue have in common.
+/// Identifies a queue by the properties that its members share.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     db: Db,
-    /// Sorted.
+    /// The keys to wait for, sorted.
     keys: Vec<Vec<u8>>,
-    /// The owners of all keys, also of destinations. A shard's trouble must not hold up those who do not use it.
+    /// The owners of all keys, including destinations. A failing shard must not delay clients that do not use it.
     shards: BTreeSet<ShardId>,
     no_touch: bool,
     marks_writes: Option<u64>,
 }
 
 struct Member {
-    /// Its command, in the log encoding.
+    /// The member's command, in the log encoding.
     call: Vec<u8>,
     route: Route,
     format: Option<Format>,
-    /// See [`Host::traced_client`].
+    /// The client's number, if the simulator traces its transactions (`Host::traced_client`).
     traced: Option<usize>,
-    /// That of the attempt which has taken it.
+    /// Present while an attempt has taken this member. `HangUp::give_up` on it aborts that attempt.
     taken_by: Option<HangUp>,
-    /// Its wait has ended during that attempt, so no other one may take it.
+    /// The member has timed out or was unblocked while an attempt had taken it, so no later attempt may take it.
     is_over: bool,
     waker: Option<Waker>,
 }
 
-/// A member's keys with their owners, in the order in which it looks at them.
+/// A member's keys with their owners, in the order in which its command checks them.
 #[derive(Clone, Default, PartialEq)]
 struct Route(Vec<(Vec<u8>, ShardId)>);
 
 impl Route {
-    /// Whether it would be refused too: it is the same, or it comes to a shard without a leader past keys that `refused` has passed.
+    /// Whether a command with this route would be refused as the one with the route `refused` was. If both routes have a key on a
+    /// leaderless shard, that holds when every key that this one checks before that key was also checked, and found empty, by `refused`.
+    /// Otherwise it holds only for equal routes.
     fn fails_like(&self, refused: &Route, leaderless: &BTreeSet<ShardId>) -> bool {
         let end = |route: &Route| (route.0.iter()).position(|(_, it)| leaderless.contains(it));
         let Some((own, other)) = end(self).zip(end(refused)) else {
@@ -84,7 +85,7 @@ impl Route {
     }
 }
 
-/// A member's place in its queue, which it leaves when this is dropped.
+/// A member's entry in its queue. Dropping it leaves the queue.
 struct Place<'c> {
     contenders: &'c Contenders,
     name: Name,
@@ -97,13 +98,13 @@ struct Taken {
     tickets: Vec<u64>,
     calls: Vec<u8>,
     traced: Vec<Option<usize>>,
-    /// That of the last one.
+    /// The route of the last member.
     route: Route,
 }
 
 impl Contenders {
-    /// Runs a blocking command on these keys once, without blocking. `None` if `over` has resolved and nothing was done for it.
-    pub(super) async fn attempt<H: Host>(
+    /// Runs a blocking command on these keys once, without blocking. Returns `None` if `over` resolved before an attempt took the command.
+    pub(super) async fn attempt<H: TransactionHost>(
         &self,
         context: &mut Context<'_, H>,
         (command, db, args): (&Command, Db, &[&[u8]]),
@@ -149,7 +150,7 @@ impl Contenders {
         Some(answer)
     }
 
-    /// Also returns whether the queue is new.
+    /// Adds a member to its queue. Also returns whether the queue is new.
     fn enter(&self, name: Name, member: Member) -> (Place<'_>, bool) {
         let state = &mut *lock(&self.0);
         state.tickets += 1;
@@ -164,7 +165,8 @@ impl Contenders {
         (place, is_first)
     }
 
-    /// The last ticket in a queue, with the format that its member has seen. Those up to `waited` go first. An empty queue is removed.
+    /// The last ticket in a queue, with its member's format. If members with tickets up to `waited` remain, it is the last of those, so
+    /// that they are answered first. If the queue is empty, removes it and returns `None`.
     fn last(&self, name: &Name, waited: u64) -> Option<(u64, Option<Format>)> {
         let queues = &mut lock(&self.0).queues;
         let queue = queues.get(name)?;
@@ -188,7 +190,7 @@ impl Contenders {
         taken
     }
 
-    /// Ends an attempt. The members for whose tickets `answer` has nothing stay, unless their wait is over. Returns their number.
+    /// Ends an attempt. Members for which `answer` returns `None` stay queued, unless `is_over` is set for them. Returns how many stay.
     fn settle(
         &self,
         name: &Name,
@@ -256,12 +258,12 @@ impl Drop for Place<'_> {
 pub(super) struct Task {
     name: Name,
     seed: u64,
-    /// The members up to this ticket have waited for a leader in vain, and do not wait again.
+    /// The members up to this ticket have timed out waiting for a leader, and do not wait again.
     waited: u64,
 }
 
 impl Task {
-    pub(super) async fn run(mut self, host: &impl Host) {
+    pub(super) async fn run(mut self, host: &impl TransactionHost) {
         let contenders = host.contenders().expect("they have started it");
         let mut shared = Shared {
             seed: self.seed,
@@ -274,19 +276,17 @@ impl Task {
         }
     }
 
-    /// Runs one transaction, with at most `limit` members. A refusal is for those up to the ticket `last`, which have waited for it,
-    /// if it [applies](Route::fails_like) to them.
+    /// Runs one transaction, with at most `limit` members. `last` is the last ticket that was queued when it began. If the transaction is
+    /// refused, this also fails the members up to `last` to whose keys the same refusal [applies](Route::fails_like), since they have
+    /// waited just as long.
     async fn transact(
         &mut self,
-        host: &impl Host,
+        host: &impl TransactionHost,
         contenders: &Contenders,
         shared: &mut Shared,
         (mut last, format): (u64, Option<Format>),
         limit: &mut usize,
     ) {
-        if format.is_none_or(|it| it.lacks(Feature::LinearSpeculation)) {
-            *limit = MEMBERS_MAX_IN_FORMAT_2.min(*limit);
-        }
         let (name, mut transaction) = (&self.name, Transaction::for_pops());
         let (mut answer, mut route) = (Err(Refusal::Busy), None);
         let start = host.monotonic();
@@ -321,7 +321,7 @@ impl Task {
                 Err(Failure::Refused(why)) if !refusals::is_certain(why) => {
                     tickets.iter().map(|_| Err(why)).collect()
                 }
-                // The first member may find its element without the shard that has refused.
+                // Retry with only the first member: it may find an element without needing the shard that has refused.
                 Err(Failure::Refused(_))
                     if (*limit > 1 || has_claims)
                         && tickets.len() != 1
@@ -335,7 +335,7 @@ impl Task {
                     (answer, route) = (Err(why), taken.get().map(|it| it.route.clone()));
                     break;
                 }
-                // No limit of the transaction shows in the reply to a command that fits by itself.
+                // Retry with fewer members: a command that fits on its own must not fail for a limit of the shared transaction.
                 Err(Failure::Error(_)) if tickets.len() > 1 => {
                     *limit = tickets.len() / 2;
                     Vec::new()
@@ -365,7 +365,7 @@ impl Task {
         });
     }
 
-    /// Stands for the members of an attempt. It hangs up when one of them does.
+    /// The client state that represents all members of an attempt. It counts as disconnected when any member disconnects.
     fn client(&self, hang_up: &HangUp, format: Option<Format>) -> Client {
         Client {
             hang_up: hang_up.clone(),

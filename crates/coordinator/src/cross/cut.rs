@@ -1,11 +1,13 @@
-//! Reads all shards at one moment of the serial order, for `KEYS`, exports and the continuous backup. See ADR 21.
+//! Reads all shards at one moment of the serial order (a *consistent cut*), for `KEYS`, exports and the continuous backup. See ADR 21.
 //!
-//! An attempt takes a [`Mark`] of each shard, lets the caller read, and takes the marks again. It *holds* if the shards own all
-//! slots, and each shard either was locked throughout, or has not changed and has no prepared transaction. Every shard then had
-//! the state that was read at any moment between the two rounds of marks.
+//! An attempt takes a [`Mark`] (version and lock state) of each shard, lets the caller read, and takes the marks again. It *holds* if the
+//! shards own all slots, and each shard either was locked throughout, or has not changed and has no prepared transaction. Every shard then
+//! had the state that was read at any moment between the two rounds of marks.
 //!
-//! The first attempt takes no lock, so it writes to no log. Later ones take a shared lock on each whole shard, as a transaction
-//! that never commits. Locks only make success likely: the marks decide, so a lock may be refused or lost at any time.
+//! The first attempt takes no lock, so it writes to no log. Later ones take a shared lock on each whole shard, as a transaction that never
+//! commits. Locks only make success likely: the marks decide, so a lock may be refused or lost at any time.
+//!
+//! A transaction is *prepared* on a shard from its vote until it runs there. It may already be visible on other shards.
 
 mod series;
 
@@ -14,35 +16,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{Prefix, Rng, ShardId, Slot, Timestamp};
-use commands::cross::Outcome;
-use commands::cross::mark::{MARK, Mark};
-use commands::cross::protocol::{self, AWAIT, LOCK, RELEASE};
-use commands::cross::step::{Mode as StepMode, OWN_SLOTS, Progress, STEP, Step};
-use commands::split::Gather;
-use commands::{Command, Reply};
+use engine::cross::Outcome;
+use engine::cross::mark::{MARK, Mark};
+use engine::cross::protocol::{self, AWAIT, LOCK, RELEASE};
+use engine::cross::step::{Mode as StepMode, OWN_SLOTS, Progress, STEP, Step};
+use engine::split::Gather;
+use engine::{Command, Reply};
 use keyspace::{Claim, Mode, TransactionId};
 use shard::Refusal;
 
 use super::{Call, Context, request, send, send_all};
-use crate::host::{META, join_all, within};
-use crate::{Event, Host, refusals};
+use crate::futures::{join_all, within};
+use crate::host::{Event, Host, META};
+use crate::refusals;
 pub(crate) use series::CutSeries;
 
-/// The first attempt, and those with locks.
+/// The most attempts, including the first one without locks.
 const ATTEMPTS_MAX: u32 = 7;
-/// How long the locks outlive a dead reader. The time doubles when a live one has lost them.
+/// How long the locks last if the reader's node dies. The time doubles whenever they have expired under a reader that was still working.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// `KEYS` reads under its locks, so it may need as long as any transaction.
 const KEYS_TIMEOUT_MAX: Duration = Duration::from_secs(48);
-/// How often an attempt waits for its locks in vain, 500 ms each time, before it releases those that it has.
+/// How many lock waits of 500 ms may time out before an attempt stops asking for more locks.
 const WAITS_MAX: u32 = 3;
-/// So many shards are asked for their locks at once.
+/// The number of shards that are asked for their locks concurrently.
 const WINDOW: usize = 32;
-/// The wait for a lock below one that is held. Its holder may be waiting for that one.
+/// How long to wait for a shard's lock while holding that of a shard with a higher id. Locks are normally taken in ascending order, so such
+/// a wait may be a deadlock.
 const UNORDERED_WAIT: Duration = Duration::from_millis(100);
-/// With such answers, a lock and two marks hardly fit into the longest pause.
+/// A shard counts as slow if one request takes this long. Its three requests (a lock and two marks) would then hardly fit into the longest
+/// time for which a cut may pause writes.
 const SLOW_REQUEST: Duration = Duration::from_millis(400);
-/// Shorter than the slice in which a script runs before its trial, so that a request gets in between two scripts.
+/// The retry delay after `BUSY`. It is shorter than a script's first time slice, so that a request gets in between two scripts.
 const BUSY_RETRY: Duration = Duration::from_millis(5);
 
 /// The attempts to read all shards at one moment. Call [`Cut::begin`], read each of [`Cut::shards`] linearizably, and call
@@ -57,25 +62,25 @@ pub struct Cut {
     id: TransactionId,
     /// The shards on which the attempt may hold or await a lock.
     holding: Vec<ShardId>,
-    /// The shards that it does not lock.
+    /// The shards that the attempt does not lock, because they have not changed since the previous cut of a `CutSeries`.
     idle: BTreeSet<ShardId>,
     /// The marks before the read.
     before: Vec<Mark>,
     /// The error once no attempt is left.
     refusal: Refusal,
-    /// How often the attempt may still wait for a lock in vain.
+    /// How many more lock waits of this attempt may time out.
     waits_left: u32,
-    /// The highest shard that another part of the attempt has locked.
+    /// A `CutSeries` locks its slow shards first, with a separate `Cut`. This is the highest shard that the other `Cut` has locked.
     highest_held: Option<ShardId>,
-    /// Whether it repeats the requests that get `BUSY`.
+    /// Whether requests that get `BUSY` are retried.
     outwaits_scripts: bool,
-    /// The shards that have answered slowly, and those at which a lock was queued.
+    /// The shards that have answered slowly. `queued` has the shards at which the cut had to wait in the queue for its lock.
     slow: RefCell<BTreeSet<ShardId>>,
     queued: BTreeSet<ShardId>,
 }
 
 impl Cut {
-    /// No lock is held for longer than `timeout_max`.
+    /// Creates a cut that holds no lock for longer than `timeout_max`.
     pub fn new(host: &impl Host, seed: u64, timeout_max: Duration) -> Cut {
         Cut {
             shards: shards_of_store(host),
@@ -100,7 +105,7 @@ impl Cut {
         }
     }
 
-    /// The same for a reader that has tried without locks already.
+    /// Like [`Cut::new`], but skips the attempt without locks.
     pub(crate) fn locking(host: &impl Host, seed: u64, timeout_max: Duration) -> Cut {
         Cut {
             attempts: 1,
@@ -152,7 +157,8 @@ impl Cut {
         Ok(self.holds(&self.before, &after))
     }
 
-    /// Ends an attempt, and learns from its last marks.
+    /// Releases an attempt's locks, and learns from its last marks: the epoch that shard 0 requires of transaction ids, and the shards'
+    /// slot maps if the marks leave a slot without an owner.
     async fn finish(
         &mut self,
         host: &impl Host,
@@ -172,16 +178,16 @@ impl Cut {
         Ok(marks)
     }
 
-    /// See the module.
+    /// Whether the two rounds of marks prove a consistent cut, by the rule in the module documentation.
     fn holds(&self, before: &[Mark], after: &[Mark]) -> bool {
-        let stood_still = |(before, after): (&Mark, &Mark)| {
+        let is_unchanged = |(before, after): (&Mark, &Mark)| {
             // The read of a single shard sees one moment anyway.
             let kept_keys = self.shards.len() == 1
                 || before.is_locked && after.is_locked
                 || before.version == after.version && !after.has_prepared;
             kept_keys && before.slots == after.slots
         };
-        owns_all_slots(&self.shards, after.iter()) && before.iter().zip(after).all(stood_still)
+        owns_all_slots(&self.shards, after.iter()) && before.iter().zip(after).all(is_unchanged)
     }
 
     async fn marks(&self, host: &impl Host) -> Result<Vec<Mark>, Refusal> {
@@ -202,7 +208,7 @@ impl Cut {
         self.marks(host).await
     }
 
-    /// Takes as many of the locks as it can. It asks several shards at once, but like a transaction it never waits at one shard
+    /// Takes as many of the locks as possible. Several shards are asked at once, but as in a transaction, the cut never waits at one shard
     /// while it is queued at a higher one, so there is no deadlock.
     async fn lock(&mut self, host: &impl Host) -> Result<(), Refusal> {
         let mut claim = Claim::default();
@@ -225,10 +231,11 @@ impl Cut {
                         self.queued.insert(shard);
                         queued = queued.or(Some(at));
                     }
-                    // It takes no writes either, so its marks can agree without a lock.
+                    // A shard whose disk is full takes no writes either, so its two marks can agree without a lock.
                     Err(Refusal::DiskFull) => self.refusal = Refusal::DiskFull,
                     Err(Refusal::Unreachable) => return Err(Refusal::Unreachable),
-                    // That request may still take effect. With a second one, a lost lock could come back unnoticed.
+                    // The `LOCK` may still take effect, so do not send it again: a second one could retake a lock that was lost, and hide
+                    // that loss.
                     Err(Refusal::Uncertain) => return Ok(()),
                     _ => {}
                 }
@@ -258,7 +265,7 @@ impl Cut {
         }
     }
 
-    /// Recovery releases a lock whose shard does not answer.
+    /// Releases the locks on these shards. If a shard does not answer, recovery releases its lock later.
     async fn release(&self, host: &impl Host, shards: &[ShardId]) {
         let id = protocol::ids_argument([self.id]);
         self.send_each(host, shards, &RELEASE, &id).await;
@@ -314,7 +321,7 @@ impl<H: Host> Drop for RequestTimer<'_, H> {
     }
 }
 
-/// Whether the shards, which have these marks, own all slots in every family.
+/// Whether the shards, which have these marks, own all slots in every key family (a key prefix whose slots have owners of their own).
 pub(crate) fn owns_all_slots<'m>(
     shards: &[ShardId],
     marks: impl Iterator<Item = &'m Mark>,
@@ -330,7 +337,7 @@ pub(crate) fn owns_all_slots<'m>(
     })
 }
 
-/// The owners of slots as far as this node knows them, and shard 0, which has the settings and libraries.
+/// The shards that own slots as far as this node knows, and shard 0, which has the settings and libraries.
 pub(crate) fn shards_of_store(host: &impl Host) -> Vec<ShardId> {
     let mut shards = host.routing().owners();
     shards.insert(META);

@@ -3,38 +3,40 @@
 
 use std::rc::Rc;
 
-use base::{Db, Feature, Rng, ShardId};
-use commands::cross::{self, EXPECT, Halt, SCAN_PART, Scan};
-use commands::import::{IMPORT, IMPORTED, atomic};
-use commands::split::{Gather, Route, Split};
-use commands::transaction::WATCH;
-use commands::{Command, Reply, Role};
+use base::{Db, Rng, ShardId};
+use engine::cross::{self, EXPECT, Halt, SCAN_PART, Scan};
+use engine::import::{IMPORT, IMPORTED, atomic};
+use engine::split::{Gather, Route, Split};
+use engine::transaction::WATCH;
+use engine::{Command, Reply, Role};
 use shard::{Commands, Refusal};
 
-use super::pipeline::Scope;
+use super::scope::Scope;
 use super::{Call, Context, unlocked};
-use crate::Host;
-use crate::host::join_all;
+use crate::cross::TransactionHost;
+use crate::futures::join_all;
 
-/// How often a read is sent again. It then takes locks, which stop slots from moving.
+/// How often a read is sent to its shards while one of them halts it (returns it unrun, for a lock or a moved slot). After that, it runs as
+/// a transaction, whose locks stop slots from moving.
 const READ_HALTS_MAX: u32 = 8;
-/// The same for a write or a page of SCAN, which is refused then.
+/// How often a halted write or SCAN page is retried before it is refused.
 const HALTS_MAX: u32 = 32;
-/// The most commands that run [side by side](run_side_by_side).
+/// The most commands that run [concurrently](run_side_by_side).
 const SIDE_BY_SIDE_MAX: usize = 128;
 
-/// The parts of a call that need nothing from each other. A script counts if its declared keys are in one shard.
+/// Routes a call that needs no data flow between shards, and returns `None` for any other. A script gets a route only if its declared keys
+/// are in one shard.
 pub(super) fn route_of_parts<'c>(call: &'c Call<'_>, slots: &base::SlotMap) -> Option<Route<'c>> {
     let spec = &call.command.spec;
     match cross::runs_script(spec) {
-        true => Some(commands::split::route(spec, &call.args, slots))
+        true => Some(engine::split::route(spec, &call.args, slots))
             .filter(|route| matches!(route, Route::One(_))),
         false => cross::route(spec, &call.args, slots),
     }
 }
 
-/// All parts are sent again if one of them halts, so a write must be idempotent.
-pub(super) async fn run<H: Host>(
+/// Runs a call on each of its shards. All parts are sent again if one of them halts, so a write must be idempotent.
+pub(super) async fn run<H: TransactionHost>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {
@@ -44,9 +46,10 @@ pub(super) async fn run<H: Host>(
     if call.command.spec.split == Split::ByCursor {
         return scan(context, call).await;
     }
-    // Only the shard of the key would refuse it, and the others would apply their parts.
+    // Refuse an import batch here if one of its commands names a database that does not exist. Otherwise only the shard that gets that
+    // command would refuse the batch, and the others would apply their parts.
     if call.command.id == IMPORT.id
-        && commands::import::exceeds_db_count(&call.args, context.host.db_count())
+        && engine::import::exceeds_db_count(&call.args, context.host.db_count())
     {
         return Ok(crate::refusals::text("ERR syntax error"));
     }
@@ -54,16 +57,15 @@ pub(super) async fn run<H: Host>(
     let import_format = (context.client().format).filter(|_| call.command.id == IMPORT.id);
     for _ in 0..if is_write { HALTS_MAX } else { READ_HALTS_MAX } {
         if let Some(format) = import_format
-            && format.has(Feature::AtomicImport)
             && atomic::has_flows(&call.args, &context.slots, format)
         {
             let reply = Box::pin(super::transaction::run(context, call, (false, false))).await?;
-            if let Some(reply) = super::plan::import_reply(&call.args, reply) {
+            if let Some(reply) = super::split::import_reply(&call.args, reply) {
                 return Ok(reply);
             }
         }
         let (parts, gather) = if let Some(format) = import_format {
-            let parts = commands::import::parts(&call.args, &context.slots, format);
+            let parts = engine::import::parts(&call.args, &context.slots, format);
             (parts, Some(Gather::Append))
         } else if let Some(route) = route_of_parts(call, &context.slots) {
             cross::parts_of(route, &call.args)
@@ -92,14 +94,16 @@ pub(super) async fn run<H: Host>(
                 }
             }
         }
-        // EVALSHA finds a script at any shard, so the clients of the others need not wait for a busy one.
+        // If `SCRIPT LOAD` or `SCRIPT EXISTS` has reached some shards, ignore a shard that is busy with a script. EVALSHA finds a script at
+        // any shard.
         if !replies.is_empty() && cross::suffices_at_any_shard(&call.command.spec, &call.args) {
             refusal = refusal.filter(|it| *it != Refusal::ScriptBusy);
         }
         if refusal.is_none() && halts.is_empty() {
             let is_one_moment = replies.len() == 1 || context.client().stale;
             let reply = cross::merge(gather, replies, context.rng.draw());
-            // Null says that the database is empty, but a key may have gone to a shard that had answered already.
+            // A null reply to RANDOMKEY says that the database is empty. But a key may have moved to a shard that had already answered, so
+            // ask again with a consistent cut.
             if reply == Reply::Null && call.command.spec.role == Role::PickKey && !is_one_moment {
                 return Box::pin(super::cut::read(context, call, Gather::AnyOne)).await;
             }
@@ -112,7 +116,8 @@ pub(super) async fn run<H: Host>(
             }
         }
         if let Some(refusal) = refusal {
-            // SCRIPT and FUNCTION only read here, or change a cache.
+            // The commands with subcommands are SCRIPT and FUNCTION. Here they only read or change a cache, so a partial effect needs no
+            // `UNCERTAIN`.
             let is_cache =
                 refusal == Refusal::ScriptBusy && !call.command.spec.subcommands.is_empty();
             return Err(if has_written && !is_cache {
@@ -129,7 +134,7 @@ pub(super) async fn run<H: Host>(
     }
 }
 
-/// How many of the first commands all load scripts, or all look for them. Together they can be repeated.
+/// The number of leading commands that are all `SCRIPT LOAD` or all `SCRIPT EXISTS`. Such a run can be retried as a whole.
 pub(super) fn on_caches(calls: &[Call<'_>]) -> usize {
     let role = |call: &Call<'_>| call.command.spec.called(&call.args).map(|it| it.role);
     let is_same = |call: &&Call<'_>| {
@@ -139,8 +144,8 @@ pub(super) fn on_caches(calls: &[Call<'_>]) -> usize {
     calls.iter().take_while(is_same).count()
 }
 
-/// Runs [such commands](on_caches) with one request to each shard. If it returns no replies, they must run one by one.
-pub(super) async fn run_on_caches<H: Host>(
+/// Runs [script cache commands](on_caches) with one request to each shard. If no replies are returned, they must run one by one.
+pub(super) async fn run_on_caches<H: TransactionHost>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
 ) -> Result<Vec<Reply<'static>>, Refusal> {
@@ -189,7 +194,7 @@ pub(super) async fn run_on_caches<H: Host>(
     Ok(calls.iter().map(merge).collect())
 }
 
-/// How many of the first commands can run [side by side](run_side_by_side), unless one request does for all of them.
+/// The number of leading commands that can run [concurrently](run_side_by_side), or 0 if one request can carry them all.
 pub(super) fn independent(calls: &[Call<'_>], scopes: &[Scope]) -> usize {
     // A read must not overtake the WATCH before it.
     let is_independent = |call: &&Call<'_>| match calls[0].command.id == WATCH.id {
@@ -210,9 +215,9 @@ pub(super) fn independent(calls: &[Call<'_>], scopes: &[Scope]) -> usize {
     if is_one_request { 0 } else { count }
 }
 
-/// Runs calls of WATCH, or of SCAN, DBSIZE and RANDOMKEY at the same time. None of them promises one moment of all shards. Returns the
-/// replies before the first refusal, and that.
-pub(super) async fn run_side_by_side<H: Host>(
+/// Runs calls of WATCH, or of SCAN, DBSIZE and RANDOMKEY, concurrently. None of them promises a consistent view of all shards. Returns the
+/// replies before the first refusal, and the refusal.
+pub(super) async fn run_side_by_side<H: TransactionHost>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
 ) -> (Vec<Reply<'static>>, Option<Refusal>) {
@@ -240,8 +245,8 @@ pub(super) async fn run_side_by_side<H: Host>(
     )
 }
 
-/// Returns the reply, or the halt of the command or of the checks before it.
-async fn send_part<H: Host>(
+/// Sends one shard its part of a command. Returns the reply, or the halt of that part or of the slot map check that precedes it.
+async fn send_part<H: TransactionHost>(
     context: &Context<'_, H>,
     (command, db): (&'static Command, Db),
     shard: ShardId,
@@ -269,9 +274,10 @@ async fn send_part<H: Host>(
     Ok(Halt::or_last(replies))
 }
 
-/// A shard checks that it owns the slot of the cursor, and stops where its range ends. Several owners of one slot check all
-/// that the coordinator believes about them.
-async fn scan<H: Host>(
+/// Runs one SCAN call. A shard checks that it owns the cursor's slot, and stops where its range ends. If key families (key prefixes with
+/// owners of their own) give a slot several owners, each of them instead checks that it owns exactly the slots that this node's map gives
+/// it.
+async fn scan<H: TransactionHost>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
 ) -> Result<Reply<'static>, Refusal> {

@@ -1,49 +1,54 @@
 //! Finishes or aborts transactions that have outlived their timeout, and drops decisions that are no longer needed.
+//!
+//! There are two commit protocols. Either one participant, the *home*, decides the transaction, or all participants *vote*, and the first
+//! to run it decides. A *decision* is a shard's record of a commit, which it keeps until no participant can need it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Db, Feature, Format, ShardId};
-use commands::WriteContext;
-use commands::cross::Outcome;
-use commands::cross::commit::{RUN, Run, Standing};
-use commands::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
+use base::{Db, Format, ShardId};
+use engine::WriteContext;
+use engine::cross::Outcome;
+use engine::cross::commit::{RUN, Run, Standing};
+use engine::cross::protocol::{self, AWAIT, COMMIT, FORGET, HOLDING, RELEASE, RESOLVE};
 use keyspace::{Decision, ShardState, TransactionId};
 
 use super::commit::{seal, with_ids};
 use super::transaction::TIMEOUT_MS;
 use super::{ask, ask_all, request, send, send_all};
-use crate::host::{InFlight, join, join_all};
-use crate::{Event, Freshness, Host, Replicas};
+use crate::futures::{InFlight, join, join_all};
+use crate::host::{Event, Host};
+use crate::replicas::{Freshness, Replicas};
 
 /// Watches the shards that this node leads.
 #[derive(Default)]
 pub struct Recovery {
-    /// When each transaction on a shard is to be resolved, unless it has been renewed more often than this.
+    /// The recovery deadline of each transaction on a shard, with its renewal count. A further renewal resets the deadline.
     due: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
-    /// Since when a replica here has had each transaction with a long timeout, and with so many renewals.
+    /// For each transaction whose timeout is longer than the usual `TIMEOUT_MS`: when this node first saw its current renewal count on a
+    /// local replica, and that count.
     seen: BTreeMap<(ShardId, TransactionId), (Duration, u64)>,
-    /// When each decision after a vote is due to be dropped, in case its coordinator does not do that.
+    /// For each decision of a transaction with votes: when recovery may drop it, in case its coordinator never does.
     decided: BTreeMap<(ShardId, TransactionId), Duration>,
-    /// When decisions are looked at next. That takes a read at each participant, which may be slow.
+    /// When decisions are checked next. A check takes a read at each participant, which may be slow.
     next_probe: Duration,
 }
 
-/// The work that one look at the shards has found.
+/// The recovery work that one inspection of the shards has found.
 #[derive(Default)]
 pub struct Sweep {
-    /// The transactions that a home decides, with the shards that hold them.
+    /// The overdue transactions that one participant (the *home*) decides, with the shards that hold them.
     overdue: BTreeMap<TransactionId, Vec<ShardId>>,
-    /// The other ones, each with a shard that holds it and all its participants, as far as that shard knows them.
+    /// The overdue transactions that are decided by votes, each with a shard that holds it and the participants known to that shard.
     voted: Vec<(TransactionId, ShardId, Vec<ShardId>)>,
-    /// The decisions of each home, with their other participants.
+    /// For each shard that this node leads, the decisions that may be ready to drop, each with the participants to ask first.
     decided: Vec<(ShardId, Vec<Decided>)>,
 }
 
 type Decided = (TransactionId, Vec<ShardId>);
 
 impl Recovery {
-    /// The pause between two looks.
+    /// The interval between two inspections.
     pub const INTERVAL: Duration = Duration::from_millis(250);
 
     /// The pause before a sweep is repeated that may have failed.
@@ -52,17 +57,14 @@ impl Recovery {
     /// How long a former leader remembers an overdue transaction, in case it leads again.
     const KEPT: Duration = Duration::from_secs(5);
 
-    /// How long a coordinator can ask for the outcome and the replies of a transaction, for example after a pause.
+    /// How long a coordinator can ask for the outcome and the replies of a transaction, for example after its process was paused.
     const DECISION_KEPT: Duration = Duration::from_secs(10);
 
-    /// Returns what is to be done, if anything. `now` is monotonic. Sweeps may overlap.
-    pub fn look(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
-        // Even the only shard can get a lock, from a node that does not know yet that the others are gone.
-        if replicas.format().lacks(Feature::CrossShard) {
-            return None;
-        }
+    /// Inspects the local replicas, and returns the work that is due, if any. `now` is monotonic. Sweeps may overlap.
+    pub fn inspect(&mut self, replicas: &impl Replicas, now: Duration) -> Option<Sweep> {
+        // Inspect even a single shard: it can still get a lock from a node that does not know yet that the other shards were removed.
         let (mut sweep, before) = (Sweep::default(), std::mem::take(&mut self.due));
-        // The time of a decision runs while this node follows too.
+        // The deadlines of decisions are tracked on followers too, so that a change of leader does not restart them.
         let decided_before = std::mem::take(&mut self.decided);
         let seen_before = std::mem::take(&mut self.seen);
         let probes = now >= self.next_probe;
@@ -95,22 +97,26 @@ impl Recovery {
                     .extend(decided_before.iter().filter(|((of, _), _)| *of == shard));
             }
             if !replicas.leads(shard) {
-                // Otherwise a leadership that keeps changing hands would restart the timeouts for ever.
+                // A former leader keeps its deadlines for a while. Otherwise a leadership that keeps changing hands would restart them for
+                // ever.
                 self.due
                     .extend(own.filter(|(_, (due, _))| now < *due + Recovery::KEPT));
                 continue;
             }
             let Some(view) = view else {
-                // A worker has the keyspace, so no coordinator can proceed. That time does not count.
+                // A worker thread is running a slow command on the keyspace, so no coordinator can proceed. Postpone the deadlines by this
+                // interval.
                 let later = own
                     .map(|(key, (due, renewals))| (*key, (*due + Recovery::INTERVAL, *renewals)));
                 self.due.extend(later);
                 continue;
             };
-            // A slow read holds up renewals too. A part of that time counts, or endless reads would keep dead locks for ever.
+            // While a worker thread runs a slow read, the coordinators' renewals are delayed too. So postpone the deadlines, but only by
+            // part of the interval, or continuous reads would keep a dead coordinator's locks forever.
             let excused = Recovery::INTERVAL * 3 / 4 * u32::from(replicas.has_job(shard));
             for holder in view.locks.holders() {
-                // A new leader counts its time as a follower, but leaves the coordinator the usual timeout to find it.
+                // The timeout runs from when this node first saw the transaction, even as a follower. But a new leader waits at least the
+                // usual `TIMEOUT_MS`, so that the coordinator has time to find it.
                 let since = self.seen.get(&(shard, holder.id)).map_or(now, |it| it.0);
                 let [own, least] = [holder.timeout_ms, holder.timeout_ms.min(TIMEOUT_MS)]
                     .map(Duration::from_millis);
@@ -145,12 +151,13 @@ impl Recovery {
 }
 
 impl Sweep {
-    /// After a failure, a later sweep tries again.
+    /// Performs the recovery. After a failure, a later sweep tries again.
     pub async fn run(self, host: &impl Host) {
         let of_homes = (self.overdue.iter()).map(|(id, shards)| resolve(host, *id, shards));
         let of_votes = (self.voted.iter()).map(|(id, shard, all)| settle(host, *id, *shard, all));
         join(join_all(of_homes), join_all(of_votes)).await;
-        // A participant was prepared before the decision, so if it does not hold the transaction now, it has committed.
+        // A decision can be dropped once no participant holds the transaction. Each had prepared it before the decision, so one that no
+        // longer holds it has committed.
         let participants = self
             .decided
             .iter()
@@ -179,7 +186,7 @@ impl Sweep {
     }
 }
 
-/// Ends the transactions of a shard that does not run, as a `Sweep` would. `decisions` are those of all shards.
+/// Ends the transactions of a stopped node's shard, as a `Sweep` would. `decisions` are those of all shards.
 pub fn settle_stopped(
     state: &mut ShardState,
     format: Format,
@@ -194,20 +201,22 @@ pub fn settle_stopped(
         };
         let (db, stamp) = (Db::default(), state.stamp());
         let args = [command.spec.name.as_bytes(), &argument];
-        commands::apply(
+        engine::apply(
             state,
             command,
             &args,
-            WriteContext::new(db, stamp, 0, &commands::Meter::default()),
+            WriteContext::new(db, stamp, 0, &engine::Meter::default()),
         );
     }
     state.reset_format();
 }
 
-/// Seals a transaction at all its `participants`. One decision makes `shard` run it, and none at all releases it there.
+/// Recovers a transaction with votes. It first sends `SEAL` to all `participants`, so that a late commit from the coordinator is refused.
+/// If any of them has committed the transaction, `shard` runs it too; if none has, `shard` releases it.
 async fn settle(host: &impl Host, id: TransactionId, shard: ShardId, participants: &[ShardId]) {
     host.note(Event::Recovered);
-    // It is only queued for locks, unless it has just got a vote. A seal ends it, or else the next sweep does.
+    // `shard` has not voted, so the transaction was only queued for locks, and the seal ends it. If it has voted just now, the next sweep
+    // does.
     if participants.is_empty() {
         seal(host, shard, id).await;
         return;
@@ -218,7 +227,8 @@ async fn settle(host: &impl Host, id: TransactionId, shard: ShardId, participant
         for standing in seals.next().await {
             match standing {
                 Some(Standing::Decided(run)) => {
-                    // The coordinator may only be slow, and large replies are not kept for it.
+                    // Wait briefly for the coordinator's own `RUN`. The coordinator may only be slow, and could not get large replies
+                    // later, since shards do not keep those.
                     let awaited = request(&AWAIT, &protocol::await_argument(id, false));
                     send(host, shard, awaited).await.ok();
                     send(host, shard, request(&RUN, &run.encode(true, &[])))
@@ -236,10 +246,11 @@ async fn settle(host: &impl Host, id: TransactionId, shard: ShardId, participant
     }
 }
 
-/// Asks the home for the outcome, which aborts an undecided transaction, and passes it on to these participants.
+/// Recovers a transaction that its home decides. Asks the home for the outcome, which makes the home abort it if it is undecided, and
+/// passes the outcome on to these participants.
 ///
-/// A commit first waits briefly for the coordinator's own. The coordinator may only be slow, and it cannot answer
-/// its client without the replies to that commit.
+/// Before it sends `COMMIT`, it waits briefly for the coordinator to do so. The coordinator may only be slow, and it cannot answer its
+/// client without the replies to its own `COMMIT`.
 async fn resolve(host: &impl Host, id: TransactionId, shards: &[ShardId]) {
     let (command, argument) =
         match ask(host, id.home, &RESOLVE, &protocol::ids_argument([id])).await {
@@ -272,7 +283,7 @@ mod tests {
     use super::*;
     use crate::View;
 
-    /// Leads shard 0 while its first flag is set, and runs a slow read while the second is. It has no replica of shard 1.
+    /// A mock node that leads shard 0 while its first flag is set, and runs a slow read while the second is. It has no replica of shard 1.
     struct Node(ShardState, Lease, bool, bool);
 
     struct Stopped;
@@ -300,7 +311,7 @@ mod tests {
             String::new()
         }
         fn format(&self) -> Format {
-            Format::V2
+            Format::LATEST
         }
         fn leads(&self, shard: ShardId) -> bool {
             shard.0 == 0 && self.2
@@ -328,7 +339,7 @@ mod tests {
     }
 
     impl Node {
-        /// It has a transaction whose home is shard 1.
+        /// A node with a transaction whose home is shard 1.
         fn with_lock() -> Node {
             Node::with_lock_for(1500)
         }
@@ -337,9 +348,9 @@ mod tests {
             let mut keyspace = ShardState::new(1);
             keyspace.set_format(Format::V2);
             let lock = protocol::lock_argument(id(1), timeout_ms, &Claim::default());
-            let meter = commands::Meter::default();
+            let meter = engine::Meter::default();
             let context = WriteContext::new(Db::default(), Timestamp::ZERO, 0, &meter);
-            commands::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
+            engine::apply(&mut keyspace, &protocol::LOCK, &[b"lock", &lock], context);
             Node(keyspace, Lease::default(), true, false)
         }
     }
@@ -356,7 +367,7 @@ mod tests {
         let (mut resolved, mut checked) = (Vec::new(), Vec::new());
         for ms in (0..3000).step_by(250) {
             let sweep = recovery
-                .look(&node, Duration::from_millis(ms))
+                .inspect(&node, Duration::from_millis(ms))
                 .unwrap_or_default();
             resolved.extend(sweep.overdue.keys().map(|_| ms));
             checked.extend(sweep.decided.iter().map(|_| ms));
@@ -369,7 +380,9 @@ mod tests {
         let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
         let first_resolved = (0..9000).step_by(250).find(|ms| {
             node.2 = ms % 1000 < 500;
-            recovery.look(&node, Duration::from_millis(*ms)).is_some()
+            recovery
+                .inspect(&node, Duration::from_millis(*ms))
+                .is_some()
         });
         assert_eq!(first_resolved, Some(2000));
     }
@@ -380,7 +393,9 @@ mod tests {
             let (mut node, mut recovery) = (Node::with_lock_for(6000), Recovery::default());
             let first_resolved = (0..30_000).step_by(250).find(|ms| {
                 node.2 = *ms >= elected;
-                recovery.look(&node, Duration::from_millis(*ms)).is_some()
+                recovery
+                    .inspect(&node, Duration::from_millis(*ms))
+                    .is_some()
             });
             assert_eq!(first_resolved, Some(expected));
         }
@@ -390,7 +405,11 @@ mod tests {
     fn slow_reads_delay_the_timeout_and_do_not_stop_it() {
         let (mut node, mut recovery) = (Node::with_lock(), Recovery::default());
         node.3 = true;
-        let is_resolved = |ms: &u64| recovery.look(&node, Duration::from_millis(*ms)).is_some();
+        let is_resolved = |ms: &u64| {
+            recovery
+                .inspect(&node, Duration::from_millis(*ms))
+                .is_some()
+        };
         assert_eq!((0..9000).step_by(250).find(is_resolved), Some(6000));
     }
 
@@ -401,7 +420,9 @@ mod tests {
             if *ms <= 4000 && ms % 500 == 0 {
                 assert!(node.0.locks.renew(id(1)));
             }
-            recovery.look(&node, Duration::from_millis(*ms)).is_some()
+            recovery
+                .inspect(&node, Duration::from_millis(*ms))
+                .is_some()
         });
         assert_eq!(first_resolved, Some(5500));
     }

@@ -1,35 +1,35 @@
-//! Notices shards that do not answer, so that no transaction holds locks elsewhere while it waits for them.
+//! Detects unresponsive (*silent*) shards, so that no transaction holds locks elsewhere while it waits for them.
 //!
-//! This only chooses how long to wait: a shard that is wrongly taken for silent costs a request, and never a reply.
+//! This only chooses how long to wait: wrongly marking a shard as silent costs an extra request, and never changes a reply.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::ShardId;
-use commands::Reply;
+use engine::Reply;
 use shard::{Commands, Refusal};
 
 use super::send;
-use crate::Host;
+use crate::host::Host;
 
-/// A shard is silent after this time and twice its usual one.
+/// A shard counts as silent after this time plus twice its usual latency.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// Locks time out soon after this.
+/// The longest timeout. Locks expire soon after it.
 const TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// The fastest answer counts for about so many others, because leaders move.
+/// A shard's recorded minimum latency drifts up to its current latency over about this many answers, because its leader may have moved.
 const FASTEST_ANSWERS: u32 = 1024;
 
-/// How shards have answered one kind of request.
+/// The responsiveness of each shard for one kind of request.
 #[derive(Default)]
 pub(super) struct Silence {
     silent: RefCell<BTreeSet<ShardId>>,
     latencies: RefCell<BTreeMap<ShardId, Latency>>,
 }
 
-/// The times of one shard's answers.
+/// The recent latencies of one shard.
 struct Latency {
-    /// One slow answer does not count.
+    /// The last two latencies. The lower one is used, so that a single outlier is ignored.
     last: [Duration; 2],
     fastest: Duration,
 }
@@ -61,7 +61,7 @@ impl Silence {
         TIMEOUT_MAX.min(TIMEOUT + 2 * usual.unwrap_or_default())
     }
 
-    /// How soon all of these shards can answer; `None` if none has yet.
+    /// Takes each shard's minimum latency, and returns the highest of these; `None` if no shard has answered yet.
     pub(super) fn fastest(&self, shards: &[ShardId]) -> Option<Duration> {
         let latencies = self.latencies.borrow();
         let known = shards.iter().filter_map(|shard| latencies.get(shard));
@@ -78,7 +78,7 @@ impl Silence {
         *fastest = took.min(*fastest + took / FASTEST_ANSWERS);
     }
 
-    /// Sends a request, and takes note of its answer.
+    /// Sends a request, and records its latency and whether it succeeded.
     pub(super) async fn ask(
         &self,
         host: &impl Host,

@@ -1,7 +1,10 @@
 //! Commits a transaction across shards.
 //!
-//! As a rule, the first attempt is optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
+//! The first attempt is usually optimistic: it waits for no lock. After a conflict, the transaction queues for the locks that its earlier
 //! attempts needed, and then runs again. It never waits at one shard while it is queued at a higher one, so there is no deadlock.
+//!
+//! Commands whose data flows between shards first run without effect (*speculation*), which yields the writes for each shard. The *claims*
+//! of a transaction are the locks that its next attempt queues for.
 
 mod draining;
 mod home;
@@ -13,35 +16,39 @@ use std::time::Duration;
 
 use base::spare::WAIT;
 use base::{Feature, ShardId, SlotMap, Timestamp};
-use commands::cross::protocol::{self, LOCK, PREPARE, Proposal, RELEASE, RENEW, Terms, VALIDATE};
-use commands::cross::{self, Halt, Outcome, Work};
-use commands::transaction::{self, EXEC};
-use commands::{Reply, ScriptEvent};
+use engine::cross::protocol::{self, LOCK, PREPARE, Proposal, RELEASE, RENEW, Terms, VALIDATE};
+use engine::cross::{self, Halt, Outcome, Work};
+use engine::transaction::{self, EXEC};
+use engine::{Reply, ScriptEvent};
 use keyspace::{Claim, Mode, TransactionId};
 use shard::{Commands, Confirmation, Refusal};
 
-use super::plan::{Failure, Plan, has};
+use super::split::{Failure, SplitRequest, has};
 use super::{Call, Context, ask_all, send_all};
-use crate::{Event, Host, libraries, refusals};
+use crate::cross::TransactionHost;
+use crate::host::Event;
+use crate::libraries;
+use crate::refusals;
 
 /// After this many attempts, the client gets `TRYAGAIN`.
 pub(super) const ATTEMPTS_MAX: u32 = 32;
-/// How long locks outlive a dead coordinator. The time doubles when it has ended an attempt of a live one.
+/// How long locks outlive a dead coordinator. The time doubles whenever a live coordinator has lost its locks.
 pub(super) const TIMEOUT_MS: u64 = 1500;
 const TIMEOUT_MS_MAX: u64 = 48_000;
-/// The most time that a long speculation adds to the timeouts of its commit.
+/// The upper limit of the extra time that a transaction's votes and locks get after a long speculation.
 const ALLOWANCE_MAX: Duration = Duration::from_secs(10);
-/// A batch or an attempt that takes longer is slow.
+/// A batch or an attempt that takes this long is slow. Reads then turn to locks sooner after a conflict, and a batch is not retried for a
+/// client that has disconnected.
 pub(super) const SLOW: Duration = Duration::from_millis(100);
-/// The longest time for which reads begin by taking locks after a slow one has met a conflict.
+/// After a slow optimistic read has met a conflict, the thread's read-only transactions take locks first, for at most this long.
 const LOCKED_READS_MAX: Duration = Duration::from_secs(30);
-/// The longest pause between the attempts of a read that can take no locks. All of them outlast [`TIMEOUT_MS`].
+/// The longest pause between the attempts of a read that cannot take locks. The pauses together exceed [`TIMEOUT_MS`].
 const PAUSE_MAX: Duration = Duration::from_millis(200);
-/// The pause between the attempts of a transaction whose copies do not fit into the spare memory.
+/// The pause before the next attempt, if a node lacked the memory for the data that the speculation copies between shards.
 const MEMORY_PAUSE: Duration = Duration::from_millis(250);
-/// How many of a command's [waits](super::WAITS_MAX) a transaction of several clients may take.
+/// A transaction that serves several clients gives up after this many [waits](super::WAITS_MAX) for locks.
 pub(super) const SHARED_WAITS: u32 = 2;
-/// So many shards are asked for their locks at once.
+/// The number of shards that are asked for their locks concurrently.
 const WINDOW: usize = 32;
 /// The most keys that a transaction locks on one shard.
 const KEYS_MAX: usize = 1 << 20;
@@ -50,9 +57,10 @@ const TOO_MANY_KEYS: Reply<'static> = refusals::text(
     "ERR the transaction locks more than 1048576 keys of one shard; nothing was written; split it up",
 );
 
-/// Runs one command, or the commands of an EXEC. One that `queues` has lost against other clients already, and makes no optimistic
-/// attempt. One that `yields` ends with [`Refusal::Busy`] in place of a further attempt, once the arbiter is faster than this node.
-pub(super) async fn run<H: Host>(
+/// Runs one command, or the commands of an EXEC. If `queues` is set, the call has already conflicted, and skips the optimistic attempt. If
+/// `yields` is set and this node has become slow, it ends with [`Refusal::Busy`] instead of retrying, so that the caller can forward the
+/// call to the arbiter (see `batcher::arbiter`).
+pub(super) async fn run<H: TransactionHost>(
     context: &mut Context<'_, H>,
     call: &Call<'_>,
     (queues, yields): (bool, bool),
@@ -69,7 +77,7 @@ pub(super) async fn run<H: Host>(
     if queues || only_reads && start < lock_until.get() {
         transaction.claim_named_keys(&queued, &context.slots);
     }
-    // Locks take log entries. A read that a full disk refuses them pauses between optimistic attempts instead.
+    // Taking locks needs log entries. If a full disk prevents that, a read retries without locks, and pauses this long between attempts.
     let mut pause: Option<Duration> = None;
     for _ in 0..ATTEMPTS_MAX {
         if let Some(pause) = &mut pause {
@@ -81,7 +89,8 @@ pub(super) async fn run<H: Host>(
         context.is_exec = is_exec;
         let outcome = transaction.attempt(context, || Body::of(&queued)).await;
         context.is_exec = false;
-        // Slow reads hold up the entries of their shards, also those of the transactions that they lose against.
+        // A slow read delays its shards' log entries, including those of the transactions that it conflicts with. Repeating it without
+        // locks is costly, so this thread's reads take locks first for a while.
         let took = host.monotonic().saturating_sub(start);
         if is_optimistic && took >= SLOW && matches!(outcome, Err(Failure::Conflict)) {
             lock_until.set(start + took + LOCKED_READS_MAX.min(4 * took));
@@ -106,7 +115,7 @@ pub(super) async fn run<H: Host>(
                 if std::mem::take(&mut transaction.lacks_memory) && took + MEMORY_PAUSE < WAIT =>
             {
                 host.sleep(MEMORY_PAUSE).await;
-                // A client that has hung up may have sent its writes again.
+                // Do not retry for a client that has disconnected: it may have resent its writes.
                 if context.client().hang_up.is_set() {
                     break;
                 }
@@ -119,9 +128,9 @@ pub(super) async fn run<H: Host>(
     Err(Refusal::Busy)
 }
 
-/// Tries a stretch of a pipeline as one transaction, once. Unless `queue_waits` is 0, it queues for the locks on the keys that it names,
-/// but only for that many [waits](super::WAITS_MAX): others may wait for those that it has.
-pub(super) async fn run_stretch<H: Host>(
+/// Makes one attempt to commit consecutive commands of a pipeline together. Unless `queue_waits` is 0, it queues for the locks on the named
+/// keys, but only for that many [waits](super::WAITS_MAX), since other transactions may be waiting for the locks that it has.
+pub(super) async fn run_stretch<H: TransactionHost>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
     queue_waits: u32,
@@ -137,9 +146,9 @@ pub(super) async fn run_stretch<H: Host>(
     outcome
 }
 
-/// Tries one command of each of several clients as one transaction, once, like a stretch that queues. `body` picks those of the `calls`
-/// that run once it has the locks of all.
-pub(super) async fn run_shared<'b, H: Host>(
+/// Makes one attempt to commit one command from each of several clients, and queues for the locks. Once it has the locks of all `calls`,
+/// `body` selects those that run.
+pub(super) async fn run_shared<'b, H: TransactionHost>(
     context: &mut Context<'_, H>,
     calls: &[Call<'_>],
     body: impl FnOnce() -> Body<'b>,
@@ -153,7 +162,8 @@ pub(super) async fn run_shared<'b, H: Host>(
 /// The commands of an attempt.
 pub(super) struct Body<'b> {
     pub(super) calls: &'b [Call<'b>],
-    /// If each has a client of its own: its [`Host::traced_client`].
+    /// If the calls come from different clients, the number of each call's client, or `None` where the simulator does not trace that
+    /// client's transactions.
     pub(super) sharers: &'b [Option<usize>],
 }
 
@@ -165,7 +175,7 @@ impl<'b> Body<'b> {
         }
     }
 
-    fn trace(&self, host: &impl Host, id: TransactionId) {
+    fn trace(&self, host: &impl TransactionHost, id: TransactionId) {
         let commands = || self.calls.iter().map(|call| call.bytes);
         if let Some(client) = host.traced_client() {
             host.trace_transaction(id, client, commands());
@@ -180,26 +190,29 @@ impl<'b> Body<'b> {
 
 pub(super) struct Transaction<'t> {
     watched: &'t [u8],
-    /// Its commands are those of several clients, such as [blocked ones](super::contenders), for whom nothing is done once they have hung up.
+    /// The commands come from several clients, such as [blocked ones](super::contenders), and must not run once a client has disconnected.
     is_shared: bool,
-    /// The next attempt ends instead of queueing; see [`draining`].
+    /// If the next attempt finds its first lock taken, it fails with a conflict instead of queueing; see [`draining`].
     gives_way: bool,
     /// The locks that earlier attempts needed.
     claims: BTreeMap<ShardId, Claim>,
-    /// The epoch of the slot map by which they are grouped.
+    /// The epoch of the slot map by which `claims` is grouped.
     routed_at: u64,
     timeout_ms: u64,
-    /// A shard has reported that the current attempt lost its locks. Several may do so.
+    /// A shard has reported that the current attempt's locks have expired. This is a flag so that `timeout_ms` doubles only once, however
+    /// many shards report it.
     has_expired: bool,
-    /// A node had no spare memory for the copies of the last attempt.
+    /// The last attempt failed because a node lacked the memory for the data that its speculation copies between shards.
     lacks_memory: bool,
-    /// How later attempts lock the keys that are only read; see [`Terms::expires_at`].
+    /// How later attempts lock the keys that are only read. It becomes exclusive once such a key has expired by the transaction's time,
+    /// because the commit removes that key, which needs an exclusive lock.
     read_mode: Mode,
     /// The shards on which the current attempt may hold locks.
     holding: Vec<ShardId>,
-    /// A shard still writes format 2, so a home decides.
+    /// A shard has refused to vote, as a leader does while its cluster map still names format 2. Later attempts therefore use the older
+    /// protocol, in which one participant (the *home*) decides.
     has_older_shard: bool,
-    /// The least time to wait for the votes of shards that have leaders; it grows when one has been slower.
+    /// The least time to wait for the votes of shards that have leaders. It grows whenever an attempt has failed for a late vote.
     vote_timeout: Duration,
 }
 
@@ -233,7 +246,7 @@ impl<'t> Transaction<'t> {
         !self.claims.is_empty()
     }
 
-    /// The last check before the decision.
+    /// The last check before the commit is decided: a transaction of several clients fails if one of them has disconnected.
     fn confirm<H>(&self, context: &Context<'_, H>) -> Result<(), Failure> {
         match self.is_shared && context.client().hang_up.is_set() {
             true => Err(Failure::Again),
@@ -241,12 +254,8 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    fn all_vote<H>(&self, context: &Context<'_, H>) -> bool {
-        !self.has_older_shard && has(context, Feature::BatchCommit)
-    }
-
-    /// `body` is called once the attempt has its locks.
-    pub(super) async fn attempt<'b, H: Host>(
+    /// Makes one attempt. `body` is called once the attempt has its locks.
+    pub(super) async fn attempt<'b, H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         body: impl FnOnce() -> Body<'b>,
@@ -265,16 +274,17 @@ impl<'t> Transaction<'t> {
         if let Err(Failure::Conflict) = outcome {
             context.host.note(Event::Conflict);
         }
-        // No decision was asked for, or it was a definite no.
+        // Release the locks that are still in `holding`. That is safe: an attempt that has committed, or may have, has cleared the list.
         let holding = std::mem::take(&mut self.holding);
-        context.tell(&RELEASE, id, &holding).await;
+        context.ask_each(&RELEASE, id, &holding).await;
         match outcome {
-            Err(Failure::Halted(Halt::Again)) if self.all_vote(context) => {
+            Err(Failure::Halted(Halt::Again)) if !self.has_older_shard => {
                 self.has_older_shard = true;
                 Err(Failure::Again)
             }
             Err(Failure::Halted(halt)) => {
-                // A participant may only know that the home has been emptied.
+                // If the halt brought no newer slot map, its shard may only know that the home (`id.home`) has lost its slots. Ask the home
+                // for the new owners.
                 if !context.learn(&halt) {
                     context.survey([id.home].into_iter()).await;
                 }
@@ -302,105 +312,110 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    async fn commit<'b, H: Host>(
+    async fn commit<'b, H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: &mut TransactionId,
         body: impl FnOnce() -> Body<'b>,
     ) -> Result<Vec<Reply<'static>>, Failure> {
-        // It must not hold the locks of one shard while it waits for another's leader.
-        if self.claims.len() > 1 && self.all_vote(context) {
+        // Mark leaderless shards as unresponsive, so that `await_silent` waits for them now. The transaction must not hold the locks of one
+        // shard while it waits for another's leader.
+        if self.claims.len() > 1 && !self.has_older_shard {
             let leaderless = self.claims.keys().filter(|it| !context.host.is_led(**it));
             leaderless.for_each(|it| context.host.batcher().writes.silence.set(*it, true));
         }
         votes::await_silent(context, self.claims.keys().copied()).await?;
         let locked_at = self.lock(context, *id).await?;
-        // Slots may have moved while it waited, and none can while it holds whole shards.
+        // Slots may have moved during the wait for locks. None can move while whole shards are locked, so a slot map fetched now stays
+        // current.
         let has_all = |claim: &Claim| claim.covers(None, Mode::Shared);
         if context.slots.epoch() > 0 && self.claims.values().any(has_all) {
             context.survey(self.claims.keys().copied()).await;
         }
-        let mut plan = Plan::new(id.nonce, self.watched, &context.slots, locked_at);
-        plan.hold(context.host, *id, &self.holding);
+        let mut split = SplitRequest::new(id.nonce, self.watched, &context.slots, locked_at);
+        split.hold(context.host, *id, &self.holding);
         if has(context, Feature::SharedConfirmations) {
-            plan.confirmation_of_steps = Confirmation::Later;
+            split.confirmation_of_steps = Confirmation::Later;
         }
         let (body, start) = (body(), context.host.monotonic());
         if self.is_shared && body.calls.is_empty() {
             return Err(Failure::Again);
         }
-        let built = plan.build(context, body.calls).await;
+        let built = split.build(context, body.calls).await;
         self.lacks_memory = is_busy(&built);
-        // A read of all keys needs these locks anyway. Without them, each batch of a move would send it back to its start.
-        let mut claims = plan.work.values().map(|it| it.claim_with(Mode::Shared));
+        // If a command on all keys has halted, as for a moved slot, the next attempt locks all shards. The command needs those locks
+        // anyway, and without them each batch of a slot move would restart it.
+        let mut claims = split.work.values().map(|it| it.claim_with(Mode::Shared));
         if matches!(built, Err(Failure::Halted(_))) && claims.any(|it| has_all(&it)) {
             let mode = body.calls.iter().map(Call::mode).max();
-            for shard in (0..plan.slots.shards()).map(ShardId) {
+            for shard in (0..split.slots.shards()).map(ShardId) {
                 let claim = self.claims.entry(shard).or_default();
                 claim.add(None, mode.unwrap_or(Mode::Shared));
             }
         }
-        plan.confirm_failure(context, built).await?;
-        // Its votes take long too, and waiting for them is cheaper than speculating again.
-        if plan.is_long() || plan.is_large() {
+        split.confirm_failure(context, built).await?;
+        // After a long or large speculation, the votes take long too. Extend the timeouts, since waiting is cheaper than speculating again.
+        if split.is_long() || split.is_large() {
             let allowance = ALLOWANCE_MAX.min(context.host.monotonic().saturating_sub(start));
             self.vote_timeout = self.vote_timeout.max(allowance);
             self.timeout_ms = (self.timeout_ms).max(TIMEOUT_MS + allowance.as_millis() as u64);
         }
-        let only_reads = !plan.has_writes() && locked_at.is_none();
-        // Speculation has fixed the time, so all commands need their keys validated for it.
-        if only_reads || plan.time.is_some() {
-            let evaluated = plan.evaluate(context).await;
+        let only_reads = !split.has_writes() && locked_at.is_none();
+        // Run the remaining commands without effect too: a read-only transaction gets its replies that way. And if speculation has fixed
+        // the timestamp, the keys of all commands must be validated for that timestamp.
+        if only_reads || split.time.is_some() {
+            let evaluated = split.evaluate(context).await;
             self.lacks_memory = is_busy(&evaluated);
-            plan.confirm_failure(context, evaluated).await?;
+            split.confirm_failure(context, evaluated).await?;
         }
         let _reserved =
-            (plan.reserve(context.host, 0)).inspect_err(|_| self.lacks_memory = true)?;
+            (split.reserve(context.host, 0)).inspect_err(|_| self.lacks_memory = true)?;
         for shard in self.claims.keys() {
-            plan.work.entry(*shard).or_default();
+            split.work.entry(*shard).or_default();
         }
         if locked_at.is_none() {
-            id.home = plan.work.keys().next_back().copied().unwrap_or(id.home);
+            id.home = split.work.keys().next_back().copied().unwrap_or(id.home);
         }
-        if plan.has_writes() {
+        if split.has_writes() {
             body.trace(context.host, *id);
         }
-        let is_valid = only_reads && plan.is_valid() && self.watched.is_empty();
-        let gets_proposal = |shard: &ShardId| !is_valid && plan.work.contains_key(shard);
-        plan.confirm_unless(context, gets_proposal).await?;
+        let is_valid = only_reads && split.is_valid() && self.watched.is_empty();
+        let gets_proposal = |shard: &ShardId| !is_valid && split.work.contains_key(shard);
+        split.confirm_unless(context, gets_proposal).await?;
         let voted = match only_reads {
             true if is_valid => Ok(()),
-            true => self.vote(context, &VALIDATE, *id, &mut plan).await,
-            false if plan.work.len() > 1 && self.all_vote(context) => {
-                match !plan.has_writes() && self.holds_all(&plan) {
-                    true => self.read_and_release(context, *id, &mut plan).await,
-                    false => self.commit_by_votes(context, *id, &mut plan).await,
+            true => self.vote(context, &VALIDATE, *id, &mut split).await,
+            false if split.work.len() > 1 && !self.has_older_shard => {
+                match !split.has_writes() && self.holds_all(&split) {
+                    true => self.read_and_release(context, *id, &mut split).await,
+                    false => self.commit_by_votes(context, *id, &mut split).await,
                 }
             }
-            false => self.commit_at_home(context, *id, &mut plan).await,
+            false => self.commit_at_home(context, *id, &mut split).await,
         };
         if let Err(Failure::Conflict) = voted {
-            // Its keys differ from attempt to attempt, so only whole shards let it finish.
+            // A transaction with very many calls may use other keys in each attempt. If it conflicts even under key locks, it can only
+            // finish by locking whole shards.
             self.claim(
-                &plan,
-                locked_at.is_some() && plan.is_long() && !self.is_shared,
+                &split,
+                locked_at.is_some() && split.is_long() && !self.is_shared,
             );
         }
         voted?;
-        if !plan.trace.is_empty()
+        if !split.trace.is_empty()
             && let Some(observer) = &context.client().caller.scripts
         {
-            observer.report(ScriptEvent::Committed(&plan.trace));
+            observer.report(ScriptEvent::Committed(&split.trace));
         }
-        for shard in plan.work.keys() {
+        for shard in split.work.keys() {
             context.host.batcher().note_answer(*shard, false);
         }
-        let (commands, shards) = (body.calls.len(), plan.work.len());
+        let (commands, shards) = (body.calls.len(), split.work.len());
         context.host.note(Event::Completed { commands, shards });
-        if plan.changes_libraries && !libraries::spread(context.host).await {
+        if split.changes_libraries && !libraries::spread(context.host).await {
             return Err(Failure::Refused(Refusal::Uncertain));
         }
-        plan.into_replies()
+        split.into_replies()
     }
 
     /// Has the attempts lock the keys that the commands name or watch.
@@ -415,17 +430,17 @@ impl<'t> Transaction<'t> {
             let keys = call.command.spec.key_positions(&call.args);
             keys.for_each(|at| add(call.args[at], call.mode()));
         }
-        // It would be refused for so many.
+        // A shard would refuse a lock request with more keys.
         self.claims.retain(|_, it| it.key_count() <= KEYS_MAX);
     }
 
-    /// Has later attempts lock the keys of this plan, or their whole shards.
-    fn claim(&mut self, plan: &Plan, whole_shards: bool) {
-        let mode = match plan.has_writes() {
+    /// Makes later attempts lock the keys that `split` uses, or with `whole_shards` all keys of their shards.
+    fn claim(&mut self, split: &SplitRequest, whole_shards: bool) {
+        let mode = match split.has_writes() {
             true => Mode::Exclusive,
             false => self.read_mode,
         };
-        for (shard, work) in &plan.work {
+        for (shard, work) in &split.work {
             let claim = self.claims.entry(*shard).or_default();
             claim.extend(&work.claim_with(self.read_mode));
             if whole_shards {
@@ -434,8 +449,8 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    /// Queues for the known locks. Returns a time after it got all of them.
-    async fn lock<H: Host>(
+    /// Queues for the locks in `claims`. Returns a time after all of them were granted, or `None` if there are no claims.
+    async fn lock<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: TransactionId,
@@ -443,18 +458,18 @@ impl<'t> Transaction<'t> {
         let shards: Vec<ShardId> = self.claims.keys().copied().collect();
         let (mut next, mut latest, mut has_waited) = (0, None, false);
         while next < shards.len() {
-            // Most competitors meet at the first shard, so the other locks tend to be free after that one.
+            // Ask the first shard alone. Most competing transactions meet there, so once that lock is granted, the others tend to be free.
             let end = shards.len().min(if next == 0 { 1 } else { next + WINDOW });
             self.holding = shards[..end].to_vec();
             let mut bytes = 0;
             let requests = Vec::from_iter(shards[next..end].iter().map(|shard| {
                 let mut argument =
                     protocol::lock_argument(id, self.timeout_ms, &self.claims[shard]);
-                argument.extend(self.all_vote(context).then_some(1));
+                argument.extend((!self.has_older_shard).then_some(1));
                 bytes += argument.len();
                 (*shard, context.request(&LOCK, &argument))
             }));
-            let (answers, timely) = match next > 0 && self.all_vote(context) {
+            let (answers, timely) = match next > 0 && !self.has_older_shard {
                 true => self.ask_or_release(context, id, requests, bytes).await,
                 false => (send_all(context.host, requests).await, Ok(())),
             };
@@ -473,8 +488,9 @@ impl<'t> Transaction<'t> {
             }
             next = queued.map_or(end, |at| at + 1);
             if let Some(at) = queued {
-                // The attempt ends unless all are confirmed: a late release would drop a lock that it has taken again.
-                for outcome in context.tell(&RELEASE, id, &shards[next..end]).await {
+                // Release the higher shards before waiting at this one. Abort unless every shard confirms `RELEASE`: a delayed one could
+                // drop a lock that this attempt retakes.
+                for outcome in context.ask_each(&RELEASE, id, &shards[next..end]).await {
                     outcome.map_err(|refusal| failure_of_vote(context, refusal))?;
                 }
                 self.holding.truncate(next);
@@ -485,8 +501,8 @@ impl<'t> Transaction<'t> {
         Ok(latest)
     }
 
-    /// Waits in the queue of a shard and keeps its other locks alive. Returns the shard's time.
-    async fn await_turn<H: Host>(
+    /// Waits in the lock queue of `shard`, and meanwhile renews the transaction's locks on the other shards. Returns the shard's time.
+    async fn await_turn<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: TransactionId,
@@ -496,7 +512,7 @@ impl<'t> Transaction<'t> {
         let _timer = context.host.time_lock_wait();
         loop {
             if std::mem::replace(&mut has_waited, true) {
-                let renewed = context.tell(&RENEW, id, &self.holding).await;
+                let renewed = context.ask_each(&RENEW, id, &self.holding).await;
                 for vote in renewed.into_iter().flatten() {
                     self.accept(context, vote)?;
                 }
@@ -507,7 +523,7 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    fn accept<H: Host>(
+    fn accept<H: TransactionHost>(
         &mut self,
         context: &Context<'_, H>,
         vote: Outcome,
@@ -518,8 +534,8 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    /// Takes note of a vote that is no yes.
-    fn failure<H: Host>(&mut self, context: &Context<'_, H>, vote: Outcome) -> Failure {
+    /// Records a negative vote, and converts it to a failure.
+    fn failure<H: TransactionHost>(&mut self, context: &Context<'_, H>, vote: Outcome) -> Failure {
         match vote {
             Outcome::Conflict => {}
             Outcome::Stale(epoch) => context.host.batcher().epoch.update(|it| it.max(epoch)),
@@ -532,49 +548,50 @@ impl<'t> Transaction<'t> {
         Failure::Conflict
     }
 
-    /// A request of that command with the [`Proposal`] for a shard.
+    /// Builds the request of `command` (`VALIDATE`, `PREPARE` or `DECIDE`) for `shard`. Its argument is a [`Proposal`]: the transaction's
+    /// id, times and timeout, the participants in `others`, and that shard's part of the commands.
     fn proposal<H>(
         &self,
         context: &Context<'_, H>,
-        (command, id): (&commands::Command, TransactionId),
-        plan: &Plan,
+        (command, id): (&engine::Command, TransactionId),
+        split: &SplitRequest,
         (shard, others): (ShardId, &[ShardId]),
     ) -> Result<Commands, Failure> {
-        let work: &Work = &plan.work[&shard];
+        let work: &Work = &split.work[&shard];
         if work.size_bytes() > KEYS_MAX && work.claim().key_count() > KEYS_MAX {
             return Err(Failure::Error(TOO_MANY_KEYS));
         }
         let terms = Terms {
             id,
             timeout_ms: self.timeout_ms,
-            time: plan.time,
-            until: plan.until,
-            expires_at: plan.expires_at,
+            time: split.time,
+            until: split.until,
+            expires_at: split.expires_at,
             has_locks: self.claims.contains_key(&shard),
         };
         let mut proposal = Proposal::encode(terms, others, work);
-        proposal.extend(cross::belief(&plan.slots, shard));
+        proposal.extend(cross::belief(&split.slots, shard));
         let mut request = context.request(command, &proposal);
-        plan.confirm_by(shard, &mut request);
+        split.confirm_by(shard, &mut request);
         Ok(request)
     }
 
     /// Sends [`VALIDATE`] to all participants, or [`PREPARE`] to all but the home.
-    async fn vote<H: Host>(
+    async fn vote<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
-        command: &commands::Command,
+        command: &engine::Command,
         id: TransactionId,
-        plan: &mut Plan,
+        split: &mut SplitRequest,
     ) -> Result<(), Failure> {
         let prepares = command.id == PREPARE.id;
         let mut requests = Vec::new();
-        for shard in plan
+        for shard in split
             .work
             .keys()
             .filter(|shard| !prepares || **shard != id.home)
         {
-            let request = self.proposal(context, (command, id), plan, (*shard, &[]))?;
+            let request = self.proposal(context, (command, id), split, (*shard, &[]))?;
             requests.push((*shard, request));
         }
         let mut result = Ok(());
@@ -590,10 +607,10 @@ impl<'t> Transaction<'t> {
                 .and_then(|vote| self.accept(context, vote))
             {
                 Ok((time, expiry)) => {
-                    plan.until = plan.until.max(time);
+                    split.until = split.until.max(time);
                     if let [Reply::Integer(at)] = expiry[..] {
                         let at = Timestamp::from_millis(at.cast_unsigned());
-                        plan.expires_at = Some(plan.expires_at.map_or(at, |first| first.min(at)));
+                        split.expires_at = Some(split.expires_at.map_or(at, |first| first.min(at)));
                     }
                 }
                 Err(failure) => keep_worse(&mut result, failure),
@@ -607,23 +624,23 @@ fn is_busy(outcome: &Result<(), Failure>) -> bool {
     matches!(outcome, Err(Failure::Refused(Refusal::Busy)))
 }
 
-/// Adds the failure of another participant. The first one that rules out a further attempt counts.
+/// Merges one participant's failure into `result`. A failure that rules out another attempt overrides one that allows it, and is then kept.
 fn keep_worse(result: &mut Result<(), Failure>, failure: Failure) {
     if matches!(result, Ok(()) | Err(Failure::Conflict | Failure::Again)) {
         *result = Err(failure);
     }
 }
 
-/// A transaction without writes can run again, whether it has committed or not.
-fn failure_of_lost_reply(plan: &Plan) -> Failure {
-    match plan.has_writes() {
+/// The failure to report if the outcome of the commit is unknown. A transaction without writes can simply run again.
+fn failure_of_lost_reply(split: &SplitRequest) -> Failure {
+    match split.has_writes() {
         true => Failure::Refused(Refusal::Uncertain),
         false => Failure::Conflict,
     }
 }
 
-/// A vote that was lost with its leader can be asked for again in another attempt, unless the client has hung up: it may have
-/// sent its writes again by now.
+/// Converts the refusal of a request for a vote or a lock. If the answer was lost with its leader, another attempt may follow, unless the
+/// client has disconnected: it may have resent its writes by now.
 fn failure_of_vote<H>(context: &Context<'_, H>, refusal: Refusal) -> Failure {
     match refusal {
         Refusal::Uncertain if context.client().hang_up.is_set() => {

@@ -1,20 +1,22 @@
-//! Reads that ignore locks: `SCAN`, `DBSIZE`, `RANDOMKEY`, and that of the ids from which a blocking `XREAD` starts.
+//! Reads that ignore locks: `SCAN`, `DBSIZE`, `RANDOMKEY`, and the lookup of the stream ids from which a blocking `XREAD` starts.
 //!
-//! A transaction that is prepared on the shard may have committed at its home, where clients already see it. So the read waits
-//! for the transactions that were prepared when it first arrived. Later ones began to commit after it, so it cannot starve.
+//! A transaction that is prepared on this shard may already have committed on the shard that decides it, where clients see its writes. So
+//! the read waits for the transactions that were prepared when it first arrived. It need not wait for later ones, which began to commit
+//! after the read began, and so it cannot starve.
 
 use base::ShardId;
-use commands::Reply;
-use commands::cross::protocol::{self, AWAIT, HOLDING};
-use commands::cross::{Halt, Outcome};
+use engine::Reply;
+use engine::cross::protocol::{self, AWAIT, HOLDING};
+use engine::cross::{Halt, Outcome};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
 use super::{WAITS_MAX, ask};
-use crate::{Host, refusals};
+use crate::host::Host;
+use crate::refusals;
 
-/// Returns the replies to the reads that `add_reads` appends, or only the first halt among them. They use these `keys`, or
-/// without any all of the shard. Format 2 and later.
+/// Returns the replies to the reads that `add_reads` appends, or only the first halt among them. The reads use `keys`, or the whole shard
+/// if that is empty.
 pub(crate) async fn read(
     host: &impl Host,
     shard: ShardId,

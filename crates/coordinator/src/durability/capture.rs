@@ -1,13 +1,13 @@
-//! Captures all shards at one moment, for a backup through this node (docs/adr/0021-backups.md).
+//! Snapshots all shards at one moment, for a backup through this node (docs/adr/0021-backups.md).
 //!
-//! 1. Each shard gets a source: the local replica if possible, otherwise the leader. It catches up, and finishes the snapshots of
-//!    other captures.
-//! 2. Within a [`Cut`], a read barrier names an index for each shard. The source applies that index and begins an ordinary
-//!    copy-on-write snapshot. Only this step may pause writes.
+//! 1. Each shard gets a *source* to snapshot: the local replica if possible, otherwise the leader. The source catches up, and finishes the
+//!    snapshots that other backups (*captures*) have requested.
+//! 2. Within a [`Cut`], which proves that all shards are seen at one moment, a read barrier yields an index for each shard that covers all
+//!    acknowledged writes. The source applies that index and begins an ordinary copy-on-write snapshot. Only this step may pause writes.
 //! 3. The sources write their snapshots and keep the files open.
 //! 4. The caller reads the files chunk by chunk, at its own pace.
 //!
-//! A node calls itself as it calls others.
+//! Local replicas are reached through the same calls as remote ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,20 +19,20 @@ use node::wire::Kind;
 use shard::Refusal;
 use thiserror::Error;
 
-use crate::Cut;
 use crate::calls::{CallError, Endpoint};
-use crate::host::within;
-use crate::host::{NodeHost, until};
+use crate::cross::Cut;
+use crate::durability::replication::read_barrier;
+use crate::futures::{until, within};
+use crate::host::NodeHost;
 use crate::message::Capture;
-use crate::replication::read_barrier;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Beginning the snapshots takes milliseconds, so writes never wait for longer than this.
+/// The longest time for which a capture pauses writes. Beginning the snapshots normally takes milliseconds.
 const LOCK_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// How often a capture starts over, because another one came first, a local replica failed or shards changed.
 const ROUNDS_MAX: usize = 20;
-/// The longest pause before that. It is random, so that two captures do not meet again.
+/// The longest pause before a restart. The pause is random, so that two captures do not collide again.
 const BACKOFF_MAX: Duration = Duration::from_millis(200);
 const LAGS: &str = "the replica lags behind its leader";
 const NO_LEADER: &str = "no leader can be reached";
@@ -40,9 +40,6 @@ const NO_LEADER: &str = "no leader can be reached";
 /// Why the shards were not captured.
 #[derive(Debug, Error)]
 pub enum CaptureError {
-    /// Some node would not answer the requests.
-    #[error("snapshots can be exported once every node is upgraded")]
-    OldFormat,
     /// A leader or a replica cannot be reached now; another attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
@@ -65,8 +62,8 @@ pub trait Files: NodeHost {
     fn unpinned(&self, shard: ShardId) -> impl Future<Output = ()>;
     /// Registers a file without a snapshot.
     fn create(&self, file: FileId);
-    /// Begins the file's snapshot at once, or shares one in progress that covers `index`. Resolves to its index, or to `None` if
-    /// another capture waits for an older one.
+    /// Begins the file's snapshot immediately, or shares one in progress that covers `index`. Resolves to the snapshot's index, or to
+    /// `None` if another capture waits for an older snapshot.
     fn begin(
         &self,
         file: FileId,
@@ -84,23 +81,24 @@ pub trait Files: NodeHost {
 /// A shard's snapshot on some node. Dropping it closes the file there.
 pub struct Snapshot {
     calls: Arc<Endpoint>,
-    /// The shard.
+    /// The shard that the snapshot belongs to.
     pub shard: ShardId,
     /// The node of the replica.
     pub node: NodeId,
-    /// Its id in a [`FileId`], once it has begun.
+    /// The id part of the [`FileId`], once the snapshot has begun.
     pub file: Option<u64>,
-    /// The last log entry that it includes. Until it is written, the least that it must include.
+    /// The last log index included. Until the snapshot is written, this is a lower bound.
     pub index: u64,
-    /// Whether it is local, and the leader could stand in.
+    /// The source is a local follower, so the leader can replace it after a failure.
     has_fallback: bool,
 }
 
 impl Snapshot {
-    /// Reads a chunk of the file, which is empty past the end. `answer` is that of a local file, if the caller has read it.
+    /// Reads a chunk of the file; past the end, the chunk is empty. For a local file, the caller may have done the read itself, and passes
+    /// the result as `answer`, which is then only checked.
     ///
     /// # Errors
-    /// [`CaptureError`].
+    /// The node cannot be reached, or cannot read the file.
     pub async fn read(&self, chunk: u64, answer: Option<Capture>) -> Result<Vec<u8>> {
         let request = Capture::Read(self.file.unwrap_or_default(), chunk);
         match self.check(match answer {
@@ -112,7 +110,7 @@ impl Snapshot {
         }
     }
 
-    /// Returns the id of the call, and its answer.
+    /// Sends a request to the source. Returns the call's id and the future answer.
     fn call(
         &self,
         request: &Capture,
@@ -158,11 +156,11 @@ fn send(calls: &Endpoint, (to, id): (NodeId, u64), shard: ShardId, message: &Cap
     (calls.link).send(to, Kind::Capture, &[&message.encode(id, shard)])
 }
 
-/// Snapshots of all shards at one moment, in order. They include every write that was acknowledged before this call. The future
+/// Takes snapshots of all shards at one moment, in shard order. They include every write that was acknowledged before this call. The future
 /// must be run to its end, so that it releases its locks; it ends early once `cancelled` resolves.
 ///
 /// # Errors
-/// [`CaptureError`].
+/// A shard is unavailable, a disk fails, or the capture is cancelled.
 pub async fn capture(
     host: &impl NodeHost,
     seed: u64,
@@ -178,7 +176,8 @@ pub async fn capture(
         let before = (attempt.remote.len(), host.shard_count());
         match attempt.round(rng.draw()).await {
             Ok(Some(snapshots)) => return Ok(snapshots),
-            // Otherwise a local replica has failed, or a resize has removed a shard.
+            // The error is final unless a retry would differ: a failed local replica was replaced by its leader, or a resize has changed
+            // the shards.
             Err(error) if (attempt.remote.len(), host.shard_count()) == before => {
                 return Err(error);
             }
@@ -197,7 +196,7 @@ struct Attempt<'h, H, C> {
 }
 
 impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
-    /// `None` if another capture has taken one of the replicas first, or if the store has other shards now.
+    /// Makes one attempt. Returns `None` if another capture has taken one of the replicas first, or if the set of shards has changed.
     async fn round(&mut self, seed: u64) -> Result<Option<Vec<Snapshot>>> {
         let (host, mut cut) = (self.host, Cut::new(self.host, seed, LOCK_TIMEOUT_MAX));
         let shards = cut.shards().to_vec();
@@ -232,7 +231,8 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
         }
     }
 
-    /// Each snapshot begins between a read barrier and the end of this function.
+    /// Runs a read barrier, and has each source begin a snapshot at or after its index. Returns `None` if another capture has taken a
+    /// source first.
     async fn begin(&mut self, sources: &[Snapshot]) -> Result<Option<Vec<Snapshot>>> {
         let shards: Vec<_> = sources.iter().map(|source| source.shard).collect();
         let barrier = self.barrier(&shards).await?;
@@ -265,7 +265,8 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
             if barrier.contains_key(&shard) {
                 continue;
             }
-            // The leader may be applying a slow command, or reach voters that this node does not.
+            // The barrier has confirmed no leader for this shard, so ask the leader itself. It may only be applying a slow command, or may
+            // reach voters that this node does not.
             let leader = host.leader_of(shard).unwrap_or(host.calls().node);
             let asked = self.snapshot(shard, leader, (leader, 0));
             match self
@@ -279,14 +280,14 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
         Ok(barrier)
     }
 
-    /// Does not begin the work if the capture is cancelled already.
+    /// Runs `work` until the capture is cancelled, and does not begin it if the capture is cancelled already.
     async fn unless_cancelled<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut done = None;
         until(async { done = Some(work.await) }, (self.cancelled)()).await;
         done.ok_or(CaptureError::Cancelled)
     }
 
-    /// Returns whether all sources have answered with an index. Notes every local replica that failed.
+    /// Sends a request to each source. Returns whether all answered with an index, and records every local replica that failed.
     async fn call_all(
         &mut self,
         sources: &mut [Snapshot],
@@ -302,7 +303,7 @@ impl<H: NodeHost, C: AsyncFn()> Attempt<'_, H, C> {
         }
         let mut outcome = Ok(true);
         for (source, call) in calls {
-            // A node writes one snapshot after another, so each timeout starts with the answer before.
+            // A node writes its snapshots sequentially, so each timeout starts at the previous answer.
             let answer = self
                 .unless_cancelled(within(self.host, timeout, call))
                 .await?;
@@ -336,7 +337,7 @@ pub(crate) fn refused(refusal: Refusal) -> CaptureError {
     CaptureError::Unavailable(reason.into())
 }
 
-/// Repeats the barrier while this node leads: it confirms nothing before it has applied the entries of earlier terms.
+/// Repeats the read barrier while this node leads, because a leader confirms nothing before it has applied the entries of earlier terms.
 async fn read_index(host: &impl NodeHost, shard: ShardId) -> Option<Capture> {
     let own = host.calls().node;
     while host.leader_of(shard) == Some(own) {
@@ -372,7 +373,7 @@ pub(crate) async fn serve(
             (catches_up(index).await).map_or(unavailable(LAGS), |()| Capture::Index(index))
         }
         Capture::Begin(index) => {
-            // Before the wait, so that a close finds it.
+            // Registered before the wait, so that a `Close` finds the file.
             host.create((from, id));
             match catches_up(index).await {
                 None => unavailable(LAGS),

@@ -1,5 +1,6 @@
-//! `WAIT` and the read barrier. Both ask the nodes for the positions of their replicas until a [`Tally`] is done, so writes pay
-//! nothing for them.
+//! `WAIT`, and the *read barrier*, which finds for each shard a log index that covers all acknowledged writes. Both poll the nodes for the
+//! positions of their replicas until each shard's [`Tally`] of them shows a confirmed leader and the wanted number of copies, so they add
+//! no cost to the writes themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
@@ -10,26 +11,25 @@ use std::time::Duration;
 use base::{NodeId, ShardId};
 use node::{Copies, Fsync, Tally};
 
-use crate::host::{NodeHost, join_all, until, within};
+use crate::futures::{join_all, until, within};
+use crate::host::NodeHost;
 use crate::message::{Message, REFUSED, decode_positions, encode_positions};
 
 /// A node is asked again after a quarter of the time waited so far, within these bounds.
 const PAUSE_LEAST: Duration = Duration::from_millis(1);
 const PAUSE_MOST: Duration = Duration::from_millis(100);
-/// The longest wait in [`catch_up`]: `INFO` must answer during an outage.
+/// The longest wait in [`catch_up`]. `INFO` calls that before it counts keys, and must answer even during an outage.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// What a client waits for.
+/// The replication goal of a `WAIT` or `WAITAOF`.
 #[derive(Clone, Debug, Default)]
 pub struct Replication {
-    /// The shards that it has written to.
+    /// The shards that the client has written to.
     pub shards: BTreeSet<ShardId>,
-    /// The copies that each must have.
+    /// The copies that each shard must have.
     pub wanted: Copies,
-    /// Whether they must be synced. Nodes then sync at once, whatever `storage.fsync` says.
+    /// Whether the copies must be synced. Nodes then sync immediately, regardless of `storage.fsync`.
     pub on_disk: bool,
-    /// The least number of voters of a shard; used where a node of format 1 leads.
-    pub voters: usize,
 }
 
 impl Replication {
@@ -84,9 +84,6 @@ impl Replication {
             for (shard, tally) in &mut tallies {
                 if let Some(position) = positions.remove(shard) {
                     tally.note(node, position);
-                } else if answer.is_empty() {
-                    let leads = host.leader_of(*shard) == Some(node);
-                    tally.note_old(node, leads.then_some(self.voters));
                 }
             }
         }
@@ -132,7 +129,7 @@ pub(crate) async fn answer(
     let probe = async |shard: &ShardId| Some((*shard, host.position(*shard).await?));
     let positions = join_all(shards.iter().map(probe)).await;
     let positions = BTreeMap::from_iter(positions.into_iter().flatten());
-    // With `always` the positions are synced already, and later records may be blocked by a full disk.
+    // With `fsync = always`, skip the sync: the positions are synced already, and syncing later records could block on a full disk.
     if sync && host.fsync() != Fsync::Always && !positions.is_empty() && !host.sync_log().await {
         return REFUSED.to_vec();
     }

@@ -1,10 +1,10 @@
 //! `SAVE`: a snapshot of every replica.
 //!
-//! 1. A read barrier names an index for each shard that covers all acknowledged writes.
-//! 2. Every reachable node waits until its replicas have applied those, takes their snapshots and syncs its log.
-//! 3. It fails if one of them failed, or if some shard was saved nowhere. Nodes of format 1 take no part.
+//! 1. The leader of each shard gives a log index that covers all acknowledged writes (a *read barrier*).
+//! 2. Every reachable node waits until its replicas have applied those indexes, takes their snapshots and syncs its log.
+//! 3. The save fails if a node failed, or if some shard was saved nowhere.
 //!
-//! Both waits end after `cluster.patience_ms`: a replica without a leader, or far behind, saves what it has.
+//! Both waits end after `cluster.patience_ms`: a replica without a leader, or far behind, saves its current state.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,35 +13,35 @@ use base::{NodeId, ShardId};
 use node::SnapshotFailure;
 use thiserror::Error;
 
+use crate::durability::replication::read_barrier;
+use crate::futures::within;
 use crate::host::NodeHost;
-use crate::host::within;
 use crate::message::{Message, decode_saved, encode_saved};
-use crate::replication::read_barrier;
 
 /// Which nodes save.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SaveScope {
-    /// This one.
+    /// Only this node.
     Node,
-    /// All that are reachable.
+    /// All reachable nodes.
     Cluster,
 }
 
 /// Why a save is incomplete.
 #[derive(Debug, Error)]
 pub enum SaveError {
-    /// A node failed, for that reason.
+    /// The node that failed, and the reason.
     #[error("the save failed on node {0}: {1}")]
     Node(NodeId, String),
     /// No node saved this shard.
-    #[error("shard {} was not saved: its replicas are down, catching up or not upgraded yet; see PICCOLO STATUS", .0.0)]
+    #[error("shard {} was not saved: its replicas are down or catching up; see PICCOLO STATUS", .0.0)]
     NoReplica(ShardId),
 }
 
 /// Saves all shards. The future must be run to its end.
 ///
 /// # Errors
-/// [`SaveError`].
+/// A node failed, or no node saved some shard.
 pub async fn save(host: &impl NodeHost, scope: SaveScope) -> Result<(), SaveError> {
     host.record_save(async {
         let (calls, shards) = (host.calls(), (0..host.shard_count()).map(ShardId));

@@ -1,19 +1,20 @@
-//! Messages that are logged with the other commands of their connection. A shard answers `OK`, and the client gets the counts.
+//! Pub/Sub messages that are logged with the other commands of their connection. The shard answers each with `OK`, which is replaced here
+//! by the number of receivers. That comes from the *receipts* that the nodes with subscribers send.
 
 use std::sync::Arc;
 
-use commands::Reply;
-use commands::messages::Published;
+use engine::Reply;
+use engine::messages::Published;
 
 use super::Receipts;
-use crate::Timers;
 use crate::calls::Endpoint;
+use crate::futures::Timers;
 
 /// The messages of one command of a [`Batch`](crate::Batch): an EXEC, or consecutive calls of PUBLISH.
 pub(crate) struct Messages {
     /// The position of the command in its batch.
     pub(crate) command: usize,
-    /// Their positions among the replies of an EXEC; empty for calls of PUBLISH.
+    /// The messages' positions among the replies of an EXEC; empty for calls of PUBLISH.
     positions: Vec<usize>,
     /// The messages without their payloads.
     channels: Vec<u8>,
@@ -22,10 +23,11 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
-    /// About the memory of one, with its receipts.
+    /// The approximate memory of one value, including its receipts.
     pub(crate) const BYTES: usize = 1 << 10;
 
-    /// Without an endpoint, all counts are 0.
+    /// Takes the messages, each with its position in an EXEC, if any. The receipts arrive through `calls`; without it, every message counts
+    /// 0 receivers.
     pub(crate) fn new<'m>(
         calls: Option<&Arc<Endpoint>>,
         messages: impl Iterator<Item = (Option<usize>, Published<'m>)>,
@@ -45,7 +47,8 @@ impl Messages {
         }
     }
 
-    /// See [`Receipts::tag`].
+    /// The bytes to log with the messages, which tell each node with subscribers where to send its receipt. Empty if no receipts are
+    /// awaited.
     pub(crate) fn tag(&self) -> &[u8] {
         self.receipts.as_ref().map_or(&[], |it| &it.tag)
     }
@@ -55,7 +58,7 @@ impl Messages {
         (self.counts.len() - self.positions.len()).saturating_sub(1)
     }
 
-    /// Waits for the receipts of those that were published, according to the reply to their command.
+    /// Waits for the receipts of the messages that `reply` reports as published.
     pub(crate) async fn count(&mut self, host: &impl Timers, reply: &Reply<'_>) {
         let (mut channels, mut len) = (Vec::new(), 0);
         for (at, message) in Published::all(&self.channels).into_iter().enumerate() {
@@ -73,7 +76,7 @@ impl Messages {
         }
     }
 
-    /// Shows the client's replies for the reply to their command.
+    /// Converts the shard's reply into the client's replies, which carry the counts, and passes them to `show`.
     pub(crate) fn show(
         self,
         reply: &mut Reply<'static>,

@@ -8,30 +8,33 @@ use std::time::Duration;
 use base::layout::{Layout, Pair, Plain, Repeated};
 use base::{NodeId, lock};
 
-use super::{Announced, RECEIPT_TIMEOUT, Table, catch_up};
+use super::{RECEIPT_TIMEOUT, Table};
+use crate::calls::listeners::Announced;
 use crate::calls::{CallError, Endpoint};
-use crate::host::{until, within};
+use crate::futures::{Timers, until, within};
 use crate::message::{Message, Published, add_counts, encode_counts};
-use crate::{NodeHost, Timers};
 
 /// How often a publisher checks whether a late node is still worth waiting for.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// A node that owes a late receipt is *lagging* if it takes longer than this to catch up with the log.
+const LAG_MAX: Duration = Duration::from_secs(1);
 
-/// The publisher's node, and for each node that owes a receipt the id of the call that it answers.
+/// The layout of a *tag*, which is logged with the messages: the publisher's node, and for each node that owes a receipt, a call id. That
+/// node sends its receipt as the answer to that call.
 type Tag = (Plain, Repeated<Pair>);
 
 type Awaited = Pin<Box<dyn Future<Output = Result<Vec<u8>, CallError>> + Send>>;
 
-/// What a publisher waits for.
+/// The receipts that a publisher awaits.
 pub struct Receipts {
-    /// For all of its batches, which must be in one entry.
+    /// The encoded `Tag`. The publisher puts it in each of its batches of messages, which must all be in one log entry.
     pub tag: Vec<u8>,
     calls: Arc<Endpoint>,
     awaited: Vec<(NodeId, Awaited)>,
 }
 
 impl Receipts {
-    /// Call it just before the messages are submitted.
+    /// Registers a receipt for each node with subscribers. Call it just before the messages are submitted.
     pub fn new(calls: &Arc<Endpoint>) -> Receipts {
         let mut nodes = Vec::from_iter(lock(&calls.listeners).peers.keys().copied());
         nodes.extend(calls.wants_messages().then_some(calls.node));
@@ -54,7 +57,7 @@ impl Receipts {
             let mut receipt =
                 until(self.give_up(host, (node, batch), &mut deadline), &mut call).await;
             if receipt.is_none() {
-                // Another thread may have received it just before the reason to give up.
+                // Another thread may have received the receipt just before the wait was abandoned.
                 receipt = until(ready(()), call).await;
             }
             if let Some(Ok(receipt)) = receipt {
@@ -74,7 +77,8 @@ impl Receipts {
 
     fn is_awaited(&self, node: NodeId, batch: &[u8]) -> bool {
         if node == self.calls.node {
-            return lock(&self.calls.listeners).own != Announced::No;
+            let listeners = lock(&self.calls.listeners);
+            return listeners.own != Announced::No && !listeners.is_lagging;
         }
         let announced = lock(&self.calls.listeners).peers.get(&node).cloned();
         let has_receivers = |table: Arc<Table>| {
@@ -96,9 +100,7 @@ impl Receipts {
         while self.is_awaited(node, batch) && host.monotonic() < deadline {
             host.sleep(CHECK_EVERY).await;
         }
-        let may_ask = lock(&self.calls.listeners).has_late_counts;
-        if may_ask
-            && self.is_awaited(node, batch)
+        if self.is_awaited(node, batch)
             && let Some(answer) = self.calls.call_any(node, &Message::AwaitReceipts.encode())
         {
             let mut answer = Box::pin(answer);
@@ -109,11 +111,31 @@ impl Receipts {
     }
 }
 
-/// Serves [`Message::AwaitReceipts`].
-pub(crate) async fn await_receipts(host: &impl NodeHost) {
-    let listeners = &host.calls().listeners;
-    if host.calls().wants_messages() {
-        catch_up(host, false).await;
+/// Serves [`Message::AwaitReceipts`]: returns once this node has sent its receipts for all committed messages, or is found to lag.
+/// `catch_up` is [`super::catch_up`] without keyspace events.
+///
+/// A lagging node announces that it has no subscribers, so that all publishers stop waiting for it. The call that first found the lag keeps
+/// running until the node has caught up, and then restores the announcement. Subscribers are not affected: the log still delivers their
+/// messages, and they are disconnected if it has a gap.
+pub(crate) async fn await_receipts(
+    host: &impl Timers,
+    calls: &Endpoint,
+    catch_up: impl AsyncFn() -> bool,
+) {
+    let listeners = &calls.listeners;
+    if calls.wants_messages() && within(host, LAG_MAX, catch_up()).await != Some(true) {
+        if calls.set_lagging(true) {
+            while calls.wants_messages() {
+                let start = host.monotonic();
+                if !catch_up().await {
+                    host.sleep(CHECK_EVERY).await;
+                } else if host.monotonic() <= start + LAG_MAX {
+                    break;
+                }
+            }
+            calls.set_lagging(false);
+        }
+        return;
     }
     let last = lock(listeners).deliveries;
     while lock(listeners)
@@ -134,7 +156,7 @@ pub struct Delivered {
 }
 
 impl Delivered {
-    /// The delivery of an entry begins.
+    /// Registers the start of an entry's delivery.
     pub fn new(calls: &Arc<Endpoint>) -> Delivered {
         let mut listeners = lock(&calls.listeners);
         listeners.deliveries += 1;
@@ -147,7 +169,7 @@ impl Delivered {
         }
     }
 
-    /// The messages of a batch have reached so many subscribers each.
+    /// Records the number of subscribers that each message of a batch has reached.
     pub fn add(&self, tag: Vec<u8>, counts: impl Iterator<Item = usize>) {
         let (counts, mut receipts) = (encode_counts(counts), lock(&self.receipts));
         match receipts.last_mut() {
@@ -171,3 +193,6 @@ impl Drop for Delivered {
         lock(&self.calls.listeners).unfinished.remove(&self.number);
     }
 }
+
+#[cfg(test)]
+mod tests;

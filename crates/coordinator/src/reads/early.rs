@@ -1,24 +1,26 @@
 //! Reads at a leader without a lease. They run at once, and their replies wait until a majority has confirmed the term. See ADR 59.
 //!
-//! If a majority is still in the leader's term after a view was opened, no later leader was elected before that. So each view had the
-//! current state of its shard, and the reads of several shards are in order. Otherwise the front end drops the replies and repeats the round.
+//! A *view* is read access to a shard's state, and a *round* is one pass over a connection's input. If a majority is still in the leader's
+//! term after a view was opened, no later leader was elected before that. So each view had the current state of its shard, and the reads of
+//! several shards are in order. Otherwise the front end drops the replies and repeats the round.
 //!
-//! Only a round that consists of such reads begins this way. Reads that share a pipeline with writes share their commit instead.
+//! Reads run early only if the round has nothing but such reads. Reads in a pipeline with writes are confirmed by the commit of those
+//! writes instead.
 
 use std::cell::{Cell, RefCell};
 
-use base::{Feature, ShardId, SlotMap, Timestamp};
-use commands::split::{self, Route};
-use commands::transaction::reads_named_keys;
-use commands::{Command, Flags};
+use base::{ShardId, SlotMap, Timestamp};
+use engine::split::{self, Route};
+use engine::transaction::reads_named_keys;
+use engine::{Command, Flags};
 
-use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source};
-use crate::{Freshness, Replicas, View};
+use crate::read_index::{ReadHost, ReadIndexes, ReadProof};
+use crate::replicas::{Freshness, Replicas, View};
 
-/// While the replies that wait on a thread have this size, further reads run after their confirmation.
+/// While the unconfirmed replies on a thread have this size, further reads run only after their confirmation.
 const WAITING_BYTES: usize = 4 << 20;
 
-/// Returns whether all commands of the round's input are data commands that pass the given test.
+/// A lookahead over the round's input. It returns whether all commands are data commands that pass the given test.
 pub type Preview<'h> = &'h dyn Fn(&dyn Fn(&'static Command, &[&[u8]]) -> bool) -> bool;
 
 /// The early reads of one round. Only the first round of a pipeline should have them, because each may cost a round trip.
@@ -27,28 +29,34 @@ pub struct EarlyReads<'h> {
     preview: Preview<'h>,
     /// No further read runs early.
     is_over: Cell<bool>,
-    sources: RefCell<Vec<Source>>,
+    proofs: RefCell<Vec<ReadProof>>,
+    /// When the first view was opened. If the confirmation fails, early reads are suspended for a time that counts from here.
+    read_at: Cell<Timestamp>,
 }
 
 impl<'h> EarlyReads<'h> {
-    /// For [`Round::allow_early_reads`](crate::Round::allow_early_reads).
+    /// Creates the state for [`Round::allow_early_reads`](crate::Round::allow_early_reads).
     pub fn new(indexes: &'h ReadIndexes, preview: Preview<'h>) -> EarlyReads<'h> {
         EarlyReads {
             indexes,
             preview,
             is_over: Cell::new(false),
-            sources: RefCell::default(),
+            proofs: RefCell::default(),
+            read_at: Cell::new(Timestamp::ZERO),
         }
     }
 
-    /// What to confirm, after a round that [awaits that](crate::Round::awaits_confirmation).
+    /// The reads to confirm, after a round that [awaits confirmation](crate::Round::awaits_confirmation).
     pub fn into_unconfirmed(self) -> Unconfirmed {
-        Unconfirmed(self.sources.into_inner())
+        Unconfirmed {
+            proofs: self.proofs.into_inner(),
+            read_at: self.read_at.get(),
+        }
     }
 
     /// Whether a view was opened.
     pub(crate) fn has_begun(&self) -> bool {
-        !self.sources.borrow().is_empty()
+        !self.proofs.borrow().is_empty()
     }
 
     /// The shard's view, if reads may run on it before their confirmation.
@@ -66,28 +74,22 @@ impl<'h> EarlyReads<'h> {
         let may_begin = || {
             replicas.leads(shard)
                 && self.indexes.held_bytes.get() < WAITING_BYTES
-                && replicas.format().has(Feature::CrossShard)
                 && (self.preview)(&is_early)
         };
         if self.is_over.replace(true) || !(self.has_begun() || may_begin()) {
             return None;
         }
         let view = replicas.read(shard, Freshness::Stale)?;
-        let report = view.report();
-        let index = ReadIndex::unconfirmed(&view, &report)?;
+        let proof = ReadProof::without_lease(shard, &view)?;
         if (self.indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO)) {
             return None;
         }
-        let mut sources = self.sources.borrow_mut();
-        let is_known = |it: &Source| it.shard == shard && it.report.as_ref() == Some(&report);
-        if !sources.iter().any(is_known) {
-            sources.push(Source {
-                shard,
-                leader: None,
-                report: Some(report),
-                began: None,
-                index: Some(index),
-            });
+        let mut proofs = self.proofs.borrow_mut();
+        if proofs.is_empty() {
+            self.read_at.set(view.now());
+        }
+        if !proofs.iter().any(|it| it.duplicates(&proof)) {
+            proofs.push(proof);
         }
         self.is_over.set(false);
         Some(view)
@@ -103,13 +105,16 @@ fn is_led_here(
         && matches!(split::route(&command.spec, args, slots), Route::One(it) if replicas.leads(it))
 }
 
-/// The terms in which the reads of a round have run.
+/// The pending proofs for the views on which the reads of a round have run.
 #[must_use]
-pub struct Unconfirmed(Vec<Source>);
+pub struct Unconfirmed {
+    proofs: Vec<ReadProof>,
+    read_at: Timestamp,
+}
 
 impl Unconfirmed {
-    /// Whether the round's replies, which have that size, may be sent. Otherwise all its commands must be taken again, and not
-    /// early. Poll it right after the round: other readers may use its read indexes.
+    /// Confirms the terms, and returns whether the round's replies may be sent. Otherwise the round must be repeated without early reads.
+    /// Poll it right after the round, while its read indexes are still current, because other readers that share the request may use them.
     pub async fn confirm(
         mut self,
         host: &impl ReadHost,
@@ -117,17 +122,16 @@ impl Unconfirmed {
         reply_bytes: usize,
     ) -> bool {
         let _held = Held::new(&indexes.held_bytes, reply_bytes);
-        let read_at = self.0[0].index.map_or(Timestamp::ZERO, |it| it.now);
-        indexes.reach(host, &mut self.0).await;
-        self.0.retain(|source| source.index.is_none());
-        for failed in &self.0 {
-            (indexes.backoff).start(failed.shard, read_at.since(Timestamp::ZERO), false);
+        indexes.confirm(host, &mut self.proofs).await;
+        self.proofs.retain(|proof| !proof.is_confirmed());
+        for failed in &self.proofs {
+            (indexes.backoff).start(failed.shard, self.read_at.since(Timestamp::ZERO), false);
         }
-        self.0.is_empty()
+        self.proofs.is_empty()
     }
 }
 
-/// Counts replies as waiting, until it is dropped.
+/// Counts reply bytes as unconfirmed until it is dropped.
 struct Held<'c>(&'c Cell<usize>, usize);
 
 impl Held<'_> {

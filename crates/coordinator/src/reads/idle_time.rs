@@ -1,13 +1,14 @@
 //! `OBJECT IDLETIME` of a key that followers may have read: the least idle time of all its replicas.
 
 use base::{Db, ShardId, Timestamp, varint};
-use commands::{Command, Reply, Role};
+use engine::{Command, Reply, Role};
 use keyspace::{ShardState, Version};
 
+use crate::host::Host;
 use crate::message::Message;
-use crate::{Freshness, Host, Replicas};
+use crate::replicas::{Freshness, Replicas};
 
-/// A call that is in flight to the leader.
+/// An `OBJECT IDLETIME` call that is in flight to the leader.
 pub(crate) struct IdleTime {
     question: Vec<u8>,
     own: Vec<u8>,
@@ -30,13 +31,14 @@ impl IdleTime {
         }
     }
 
-    /// Lowers the leader's reply.
+    /// Lowers the leader's reply to the least idle time of any replica.
     pub(crate) async fn complete(self, host: &impl Host, reply: Option<&mut Reply<'static>>) {
         if let Some(Reply::Integer(seconds @ 1..)) = reply {
             let answers = host.broadcast(&self.question).await;
             let answers = answers.iter().chain([&self.own]);
             let uses: Vec<_> = answers.filter_map(|answer| decode(answer)).collect();
-            // A replica that lags may have an earlier value under that key.
+            // A replica that lags may have an earlier value under that key. Count only those with the same version as the most advanced
+            // replica.
             let newest = uses
                 .iter()
                 .map(|[index, version, _]| (index, version))

@@ -1,6 +1,7 @@
 //! The numbers of `INFO keyspace` for the shards of which a node has no replica.
 //!
-//! `INFO` must answer during an outage. So the leaders get a short time, then the other nodes, and then the last answer counts.
+//! `INFO` must answer during an outage. So the leaders are asked with a short timeout, then the other nodes, and finally cached counts are
+//! used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -9,23 +10,23 @@ use std::time::Duration;
 use base::layout::{Layout, List};
 use base::{Db, NodeId, ShardId, layout, lock};
 
-use crate::Replicas;
 use crate::calls::Endpoint;
-use crate::host::join_all;
+use crate::futures::join_all;
 use crate::message::Message;
+use crate::replicas::Replicas;
 
 const TIMEOUT: Duration = Duration::from_millis(200);
 
-/// The keys of one database.
+/// The key counts of one database.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KeyCount {
-    /// All of them.
+    /// The number of keys.
     pub keys: u64,
-    /// Those with a TTL.
+    /// The number of keys with a TTL.
     pub expiring: u64,
     /// The estimated average of these TTLs.
     pub average_ttl_millis: u64,
-    /// The hashes with field TTLs.
+    /// The number of hashes with field TTLs.
     pub hashes_with_expiry: u64,
 }
 
@@ -39,7 +40,7 @@ layout!(KeyCount {
 /// The databases that have keys, by shard.
 pub type KeyCounts = BTreeMap<ShardId, BTreeMap<Db, KeyCount>>;
 
-/// The answer to [`Message::KeyCounts`].
+/// Encodes the counts of this node's replicas, for a node that has asked for them with `Message::KeyCounts`.
 pub fn encode(counts: &KeyCounts) -> Vec<u8> {
     <List<List>>::encode(counts)
 }

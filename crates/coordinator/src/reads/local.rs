@@ -1,39 +1,41 @@
 //! Serves a batch that only reads from this node's replicas, whether they lead or follow. See ADR 37.
 //!
 //! 1. If the batch spans shards, the versions of its keys are noted.
-//! 2. Each shard's leader gives its [`ReadIndex`], a majority confirms that, and the replica here applies its log up to it.
-//! 3. The commands run in order. A key that still has its version had that value when step 2 began, so all such reads share
-//!    that moment. A read of a changed key is later, and only reads of the same shard may follow it.
+//! 2. Each shard's leader gives its read index, a majority confirms that, and the replica here applies its log up to it.
+//! 3. The commands run in order. A key that still has its noted version had the same value when step 2 began, so all such reads show that
+//!    one moment. A read of a key that has changed shows a later moment, so only reads of the same shard may follow it.
 //!
-//! The remaining commands start over, or go to the leaders. After a cold value they start over, and step 2 also [fetches](Prefetch) theirs.
+//! The remaining commands start over at step 1, or go to the leaders. They also start over after a read has met a cold value (one on disk),
+//! and step 2 then also [fetches](Prefetch) their cold values.
 //!
-//! Steps 1 and 3 hold the views of all the batch's shards. They open them in ascending order, so that no two threads wait for
-//! each other's writers.
+//! Steps 1 and 3 hold read locks (*views*) on all the batch's shards. They take them in ascending order. A waiting writer blocks new
+//! readers, so two threads that locked in different orders could deadlock.
 
 use std::ops::{Deref, Range};
 
-use base::{Db, ShardId, SlotMap, Timestamp};
-use commands::split::{self, Gather, Part, Route};
-use commands::transaction::reads_named_keys;
-use commands::{Command, Declined, Meter, ReadContext, Reply, SHORT_BYTES, short_read};
-use keyspace::{Keyspace, Located, Lookups, ShardState, Sought, Version};
+use base::{Db, NodeId, ShardId, SlotMap, Timestamp};
+use engine::split::{self, Gather, Part, Route};
+use engine::transaction::reads_named_keys;
+use engine::{Command, Declined, Meter, ReadContext, Reply, SHORT_BYTES, short_read};
+use keyspace::{Keyspace, Located, Lookups, PrefetchKey, ShardState, Version};
 
 use super::prefetch::Prefetch;
-use super::read_index::{ReadHost, ReadIndex, ReadIndexes, Source, needs_leader};
-use crate::host::join;
-use crate::round::no_touch;
-use crate::{Freshness, Host, Replicas, View};
+use crate::futures::join;
+use crate::host::Host;
+use crate::read_index::{Fresh, ReadHost, ReadIndexes, ReadProof, needs_leader};
+use crate::reads::no_touch;
+use crate::replicas::{Freshness, Replicas, View};
 
-/// After so many attempts that met changed keys, the rest of a batch goes to the leaders.
+/// After this many attempts that met changed keys, the rest of a batch goes to the leaders.
 const CONFLICTS_MAX: u32 = 3;
-/// The most keys of one attempt in a cluster with several shards. All their writers wait while its views are open.
+/// The most keys of one attempt in a cluster with several shards. Writers of those shards wait while the attempt's views are open.
 const KEYS_MAX: usize = 4096;
-/// The most replies of one attempt at one shard. Further reads go to the leader, which limits them by its free memory.
+/// The most reply bytes of one attempt at one shard. Further reads go to the leader, which limits them by its free memory.
 const REPLY_BYTES: usize = 64 << 20;
 
 /// The commands of a batch, and their replies so far.
 pub(crate) struct Reads<'b> {
-    /// In their log encoding.
+    /// The commands in the log encoding.
     pub(crate) bytes: &'b [u8],
     pub(crate) slots: &'b SlotMap,
     pub(crate) no_touch: bool,
@@ -44,14 +46,14 @@ pub(crate) struct Reads<'b> {
 #[derive(Default)]
 pub(crate) struct LocalReads {
     conflicts: u32,
-    /// The shards of the current attempt, in ascending order.
-    sources: Vec<Source>,
-    /// The shard of each of its commands; `None` if it has several.
+    /// One for each shard of the current attempt, in ascending order.
+    proofs: Vec<ReadProof>,
+    /// The shard of each command in the attempt; `None` for a command with several.
     routes: Vec<Option<ShardId>>,
-    /// The versions of its keys in the order of the commands and their parts, unless there is one shard.
+    /// The versions of the attempt's keys, in the order of the commands and their parts. Empty with one shard.
     versions: Vec<Version>,
     prefetch: Option<Box<Prefetch>>,
-    /// An attempt has met a cold value.
+    /// An attempt has met a cold value, which tiering has moved to disk.
     pub(crate) is_cold: bool,
 }
 
@@ -73,12 +75,12 @@ pub(super) struct Call<'c> {
 }
 
 impl<'b> Calls<'b> {
-    /// `None` unless each one is a read of the keys that it names.
+    /// Returns `None` unless each command only reads the keys that it names.
     fn decode(mut bytes: &'b [u8]) -> Option<Calls<'b>> {
         let (mut calls, mut args) = (Vec::with_capacity(16), Vec::with_capacity(32));
         while !bytes.is_empty() {
             let start = args.len();
-            let (command, db) = commands::log::decode_logged(&mut bytes, &mut args).ok()?;
+            let (command, db) = engine::log::decode_logged(&mut bytes, &mut args).ok()?;
             reads_named_keys(command).then_some(())?;
             calls.push((command, db, start..args.len()));
         }
@@ -95,7 +97,7 @@ impl<'b> Calls<'b> {
         let keyspace = |at| &**keyspace(at);
         Keyspace::prefetch_across(located, keyspace, |at| {
             let (_, db, args) = &self.calls[first + at];
-            Sought::of_call(*db, &self.args[args.clone()])
+            PrefetchKey::of_call(*db, &self.args[args.clone()])
         });
     }
 
@@ -114,7 +116,7 @@ impl<'c> Call<'c> {
         positions.map(move |at| self.args[at])
     }
 
-    /// Its parts, if it has keys of several shards and no data flows between them.
+    /// The call's parts, if it has keys of several shards and no data flows between them.
     fn parts(self, slots: &SlotMap) -> Option<(Vec<Part<'c>>, Gather)> {
         match split::route(&self.command.spec, self.args, slots) {
             Route::Several(parts, gather) => Some((parts, gather)),
@@ -129,11 +131,11 @@ impl<'c> Call<'c> {
 }
 
 impl LocalReads {
-    /// Forgets the batch and keeps the memory.
+    /// Resets the state for the next batch, and keeps the allocations.
     pub(crate) fn clear(&mut self) {
         const KEPT: usize = 1024;
         (self.conflicts, self.prefetch, self.is_cold) = (0, None, false);
-        self.sources.clear();
+        self.proofs.clear();
         self.routes.clear();
         self.routes.shrink_to(KEPT);
         self.versions.clear();
@@ -142,10 +144,10 @@ impl LocalReads {
 
     /// Whether no attempt has begun.
     pub(crate) fn is_new(&self) -> bool {
-        self.sources.is_empty()
+        self.proofs.is_empty()
     }
 
-    /// Serves what the last [`LocalReads::confirm`] allows. Returns whether another one is to follow.
+    /// Serves the reads that the last [`LocalReads::confirm`] allows. Returns whether another confirmation is needed.
     pub(crate) fn advance(
         &mut self,
         mut reads: Reads<'_>,
@@ -156,7 +158,7 @@ impl LocalReads {
             return false;
         };
         loop {
-            if !self.sources.is_empty() {
+            if !self.proofs.is_empty() {
                 let (before, mut has_missed) = (reads.replies.len(), false);
                 let served = self.serve(&calls, &mut reads, replicas, &mut has_missed);
                 self.is_cold |= has_missed;
@@ -167,7 +169,8 @@ impl LocalReads {
                 {
                     self.conflicts +=
                         u32::from(reads.replies.len() == before && self.prefetch.is_some());
-                    // Without a plan, the value has just arrived, or is damaged or too large.
+                    // If there is nothing to prefetch, the missed value has just been loaded, or is damaged or too large. Count that as a
+                    // conflict, to limit the retries.
                     self.conflicts += u32::from(!self.plan_prefetch(&calls, &reads, replicas));
                 } else {
                     self.back_off(replicas, indexes);
@@ -180,7 +183,7 @@ impl LocalReads {
             if self.begin(&calls, &reads, replicas, indexes).is_none() {
                 return false;
             }
-            if self.sources.iter().any(|source| source.report.is_some())
+            if self.proofs.iter().any(ReadProof::is_pending)
                 || self.prefetch.as_ref().is_some_and(|it| !it.is_submitted())
             {
                 return true;
@@ -188,10 +191,11 @@ impl LocalReads {
         }
     }
 
-    /// As [`LocalReads::advance`] for a stale pipeline, which goes from shard to shard afterwards: it only loads its cold values.
+    /// Like [`LocalReads::advance`], but for a pipeline of `READONLY` reads. It answers none, and only loads their cold values, all in
+    /// parallel. The pipeline then runs shard by shard.
     pub(crate) fn warm(&mut self, reads: &Reads<'_>, replicas: &impl Replicas) -> bool {
         let is_first = self.prefetch.is_none();
-        // The second plan loads what the first has fetched.
+        // This runs twice. The first call plans the fetches, and the dry run in the second one loads the fetched values into memory.
         Calls::decode(reads.bytes).is_some_and(|calls| self.plan_prefetch(&calls, reads, replicas))
             && is_first
     }
@@ -214,7 +218,7 @@ impl LocalReads {
         replicas: &R,
         indexes: &ReadIndexes,
     ) -> Option<()> {
-        self.sources.clear();
+        self.proofs.clear();
         self.routes.clear();
         self.versions.clear();
         let keys = self.route(calls, reads)?;
@@ -225,7 +229,7 @@ impl LocalReads {
         if let [only] = shards[..]
             && self.prefetch.is_none()
             && match replicas.leads(only) {
-                // Under a lease, the round has tried already.
+                // If this node holds the lease, `Round` has already tried these reads locally, and they need the leader's queue.
                 true => replicas.read(only, Freshness::Linearizable).is_some(),
                 false => !indexes.pays_for(self.routes.len()),
             }
@@ -233,24 +237,20 @@ impl LocalReads {
             return None;
         }
         let mut views = Vec::with_capacity(shards.len());
-        for shard in shards {
-            views.push(self.add_source(shard, replicas, indexes)?);
+        for &shard in &shards {
+            views.push(open_view(shard, replicas, indexes)?);
         }
         if views.len() > 1 {
-            self.note_versions(&keys, &views);
+            self.note_versions(&keys, |shard| {
+                &*views[shards.partition_point(|it| *it < shard)].1
+            });
         }
-        for (source, view) in self.sources.iter_mut().zip(&views) {
-            source.index = source
-                .leader
-                .is_none()
-                .then(|| ReadIndex::leased(view))
-                .flatten();
-            if source.index.is_none() {
-                let report = source.report.insert(view.report());
-                if source.leader.is_none() {
-                    source.index = Some(ReadIndex::unconfirmed(view, report)?);
-                }
-            }
+        // The proofs are made once all views are open, so that they cover the noted versions of every shard.
+        for (&shard, (leader, view)) in shards.iter().zip(&views) {
+            self.proofs.push(match *leader {
+                Some(leader) => ReadProof::at_follower(shard, leader, view.report(), view.position),
+                None => ReadProof::at_leader(shard, view)?,
+            });
         }
         Some(())
     }
@@ -286,40 +286,17 @@ impl LocalReads {
         (!keys.is_empty()).then_some(keys)
     }
 
-    /// `None` if this node cannot serve the shard.
-    fn add_source<'r, R: Replicas>(
+    fn note_versions<'s>(
         &mut self,
-        shard: ShardId,
-        replicas: &'r R,
-        indexes: &ReadIndexes,
-    ) -> Option<View<'r, R>> {
-        let (leader, leased) = match replicas.leads(shard) {
-            true => (None, replicas.read(shard, Freshness::Linearizable)),
-            false => (Some(replicas.leader(shard)?), None),
-        };
-        let is_leased = leased.is_some();
-        let view = leased.or_else(|| replicas.read(shard, Freshness::Stale))?;
-        let backs_off = || (indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO));
-        if leader.is_some() && needs_leader(&view) || !is_leased && backs_off() {
-            return None;
-        }
-        self.sources.push(Source {
-            shard,
-            leader,
-            report: None,
-            began: Some(view.position?),
-            index: None,
-        });
-        Some(view)
-    }
-
-    fn note_versions(&mut self, keys: &[Key<'_>], views: &[impl Deref<Target = ShardState>]) {
+        keys: &[Key<'_>],
+        state_of: impl Fn(ShardId) -> &'s ShardState,
+    ) {
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
         for keys in keys.chunks(Keyspace::PREFETCHED) {
-            let keyspace = |at: usize| &**views[position_of(&self.sources, keys[at].0)];
+            let keyspace = |at: usize| &**state_of(keys[at].0);
             Keyspace::prefetch_across(&mut located[..keys.len()], keyspace, |at| {
                 let (_, db, key) = keys[at];
-                Sought { db, key, next: &[] }
+                PrefetchKey { db, key, next: &[] }
             });
             for (at, (_, db, key)) in keys.iter().enumerate() {
                 let (keyspace, _reuse) = (keyspace(at), located[at].reuse());
@@ -329,21 +306,21 @@ impl LocalReads {
         }
     }
 
-    /// Step 2 for the other shards.
+    /// Step 2 for the shards whose lease this node does not hold. Meanwhile it fetches any cold values.
     pub(crate) async fn confirm(&mut self, host: &(impl Host + ReadHost), indexes: &ReadIndexes) {
         match self.prefetch.as_mut().filter(|it| !it.is_submitted()) {
-            None => indexes.reach(host, &mut self.sources).await,
+            None => indexes.confirm(host, &mut self.proofs).await,
             Some(prefetch) => {
                 Box::pin(join(
                     prefetch.submit(host),
-                    indexes.reach(host, &mut self.sources),
+                    indexes.confirm(host, &mut self.proofs),
                 ))
                 .await;
             }
         }
     }
 
-    /// Step 3. `None` if another attempt would get no further.
+    /// Step 3. Returns `None` if a read cannot be served here. If the reason is a cold value, `has_missed` is set too.
     fn serve<R: Replicas>(
         &self,
         calls: &Calls<'_>,
@@ -351,27 +328,21 @@ impl LocalReads {
         replicas: &R,
         has_missed: &mut bool,
     ) -> Option<()> {
-        let view = |source: &Source| {
-            let view = replicas.read(source.shard, Freshness::Stale);
-            view.filter(|view| source.is_reached(view))
-        };
-        let views: Vec<_> = self.sources.iter().map(view).collect();
-        let open = |shard| {
-            let at = position_of(&self.sources, shard);
-            Some((&self.sources[at], &**views[at].as_ref()?))
-        };
+        let view = |proof: &ReadProof| proof.check(replicas.read(proof.shard, Freshness::Stale)?);
+        let views: Vec<_> = self.proofs.iter().map(view).collect();
+        let open = |shard| views[self.proofs.partition_point(|it| it.shard < shard)].as_ref();
         let mut reader = Reader {
             versions: &self.versions,
             no_touch: reads.no_touch,
             has_missed,
             short_bytes: SHORT_BYTES,
-            reply_room: match views.len() {
+            reply_budget: match views.len() {
                 1 => REPLY_BYTES,
                 _ => SHORT_BYTES,
             },
         };
-        // The only shard that may still be read, once a read has seen a later moment.
-        let mut later = (views.len() == 1).then_some(self.sources[0].shard);
+        // Once a read has met a changed key, and so shown a later moment, this is its shard: the only one that may still be read.
+        let mut later = (views.len() == 1).then_some(self.proofs[0].shard);
         let first = reads.replies.len();
         reads.replies.reserve(self.routes.len());
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
@@ -380,28 +351,28 @@ impl LocalReads {
             let reply = match *route {
                 _ if later.is_some() && later != *route => break,
                 Some(shard) => {
-                    let (source, keyspace) = open(shard)?;
+                    let keyspace = open(shard)?;
                     if done % Keyspace::PREFETCHED == 0 {
                         let routes = &self.routes[done..];
-                        let of = |at: usize| routes[at].and_then(open).map_or(keyspace, |it| it.1);
+                        let of = |at: usize| &**routes[at].and_then(open).unwrap_or(keyspace);
                         let count = routes.len().min(Keyspace::PREFETCHED);
                         calls.prefetch(first + done, of, &mut located[..count]);
                     }
                     let _reuse = located[done % Keyspace::PREFETCHED].reuse();
-                    if later.is_none() && !reader.is_unchanged(call, source, keyspace)? {
+                    if later.is_none() && !reader.is_unchanged(call, keyspace)? {
                         later = Some(shard);
                     }
-                    reader.read(call, keyspace, source.index?.now, replicas.random())?
+                    reader.read(call, keyspace, keyspace.now, replicas.random())?
                 }
                 None => {
                     let (parts, gather) = call.parts(reads.slots)?;
-                    // One command judges expiry by one time.
-                    let indexes = self.sources.iter().filter_map(|source| source.index);
-                    let (now, random) = (indexes.map(|it| it.now).max()?, replicas.random());
+                    // All parts of one command judge expiry by the same time: the latest among the leaders' times.
+                    let times = self.proofs.iter().filter_map(ReadProof::confirmed_time);
+                    let (now, random) = (times.max()?, replicas.random());
                     let mut replies = Vec::with_capacity(parts.len());
                     for part in &parts {
-                        let ((source, keyspace), call) = (open(part.shard)?, call.with(part));
-                        if !reader.is_unchanged(call, source, keyspace)? {
+                        let (keyspace, call) = (open(part.shard)?, call.with(part));
+                        if !reader.is_unchanged(call, keyspace)? {
                             return Some(());
                         }
                         replies.push((
@@ -412,7 +383,7 @@ impl LocalReads {
                     gather.gather(replies, random)
                 }
             };
-            // Only the sum over the shards is shown, and the parts of a command count together or not at all.
+            // Count the lookups only once the whole command has its reply. Any shard's metrics will do, since only their sum is shown.
             (views.iter().flatten().next()?.metrics)
                 .note_lookups(Lookups::of_thread().since(before));
             reads.replies.push(reply);
@@ -421,51 +392,66 @@ impl LocalReads {
     }
 
     fn back_off(&self, replicas: &impl Replicas, indexes: &ReadIndexes) {
-        for source in &self.sources {
-            if let Some(view) = replicas.read(source.shard, Freshness::Stale)
-                && !source.is_reached(&view)
+        for proof in &self.proofs {
+            if let Some(view) = replicas.read(proof.shard, Freshness::Stale)
+                && proof.check(&*view).is_none()
             {
-                let (now, lags) = (view.now().since(Timestamp::ZERO), source.index.is_some());
-                indexes.backoff.start(source.shard, now, lags);
+                let (now, lags) = (view.now().since(Timestamp::ZERO), proof.is_confirmed());
+                indexes.backoff.start(proof.shard, now, lags);
             }
         }
     }
 }
 
-fn position_of(sources: &[Source], shard: ShardId) -> usize {
-    sources.partition_point(|source| source.shard < shard)
+/// Opens a shard's view, and returns it with the leader if that is another node. `None` if this node cannot serve the shard.
+fn open_view<'r, R: Replicas>(
+    shard: ShardId,
+    replicas: &'r R,
+    indexes: &ReadIndexes,
+) -> Option<(Option<NodeId>, View<'r, R>)> {
+    let (leader, leased) = match replicas.leads(shard) {
+        true => (None, replicas.read(shard, Freshness::Linearizable)),
+        false => (Some(replicas.leader(shard)?), None),
+    };
+    let is_leased = leased.is_some();
+    let view = leased.or_else(|| replicas.read(shard, Freshness::Stale))?;
+    let backs_off = || (indexes.backoff).is_active(shard, view.now().since(Timestamp::ZERO));
+    if leader.is_some() && needs_leader(&view) || !is_leased && backs_off() {
+        return None;
+    }
+    view.position.is_some().then_some((leader, view))
 }
 
 /// The state of step 3.
 struct Reader<'r> {
-    /// Those of the keys that are yet to be read.
+    /// The noted versions of the keys that are yet to be read.
     versions: &'r [Version],
     no_touch: bool,
     /// The last read has met a cold value.
     has_missed: &'r mut bool,
-    /// How many bytes may still be looked at.
+    /// The remaining budget of bytes that reads may examine.
     short_bytes: usize,
-    /// How many bytes of replies may still be copied.
-    reply_room: usize,
+    /// The remaining budget of reply bytes.
+    reply_budget: usize,
 }
 
 impl Reader<'_> {
     fn is_unchanged(
         &mut self,
         call: Call<'_>,
-        source: &Source,
-        keyspace: &ShardState,
+        keyspace: &Fresh<impl Deref<Target = ShardState>>,
     ) -> Option<bool> {
         let versions = self.versions.split_off(..call.keys().count())?;
         let is_at = |(key, version): (_, &Version)| keyspace.is_at(call.db, key, *version);
-        Some(keyspace.position == source.began || call.keys().zip(versions).all(is_at))
+        Some(!keyspace.has_advanced || call.keys().zip(versions).all(is_at))
     }
 
-    /// `None` if the read needs the leader: it is long, its key is locked or has moved, or only an entry can judge its expiry.
+    /// Runs one read. Returns `None` if it needs the leader: it is long, its key is locked or has moved, or only a log entry can decide
+    /// whether the key has expired.
     fn read(
         &mut self,
         call: Call<'_>,
-        keyspace: &ShardState,
+        keyspace: &Fresh<impl Deref<Target = ShardState>>,
         now: Timestamp,
         random: u64,
     ) -> Option<Reply<'static>> {
@@ -477,7 +463,7 @@ impl Reader<'_> {
         let reply = short_read(keyspace, (command, args), context, &mut self.short_bytes);
         *self.has_missed = matches!(reply, Err(Declined::Cold));
         let reply = reply.ok()?;
-        self.reply_room = self.reply_room.checked_sub(reply.size_bytes())?;
+        self.reply_budget = self.reply_budget.checked_sub(reply.size_bytes())?;
         Some(reply.into_owned())
     }
 }

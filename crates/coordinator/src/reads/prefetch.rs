@@ -1,28 +1,29 @@
-//! Fetches the cold values of a batch of reads on this node's replicas, those of all commands and shards in parallel.
+//! Fetches the cold (on-disk) values of a batch of reads on this node's replicas, those of all commands and shards in parallel.
 
 use std::collections::BTreeMap;
 
 use base::{ShardId, SlotMap};
-use commands::cold_reads::{read_ahead, with_other_keys};
-use commands::split::{self, Route};
-use commands::{Meter, ReadContext, SHORT_BYTES, effort};
+use engine::cold_reads::{read_ahead, with_other_keys};
+use engine::split::{self, Route};
+use engine::{Meter, ReadContext, SHORT_BYTES, effort};
 use keyspace::NoTouch;
 use keyspace::tier::{self, Fetch, Miss};
 use shard::Commands;
 
 use super::local::Call;
-use super::read_index::execute;
-use crate::host::join_all;
-use crate::{Freshness, Host, Replicas};
+use crate::futures::join_all;
+use crate::host::Host;
+use crate::read_index::execute;
+use crate::replicas::{Freshness, Replicas};
 
 /// The limits of one round: its commands, and the bytes of its fetches. A larger command is left to its shards.
 const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 4 << 20;
 
-/// One round of fetches. Their values load without blocking for as long as it exists.
+/// One round of fetches. While this value exists, the fetched values load without blocking.
 #[derive(Default)]
 pub(super) struct Prefetch {
-    /// For each shard, what the commands need and what to read ahead.
+    /// For each shard, the fetches that the commands need, and those for read-ahead.
     fetches: BTreeMap<ShardId, (Vec<Fetch>, Vec<Fetch>)>,
     bytes: usize,
     effort: usize,
@@ -30,7 +31,7 @@ pub(super) struct Prefetch {
 }
 
 impl Prefetch {
-    /// Runs the first of these commands for their misses. The caller must hold no view.
+    /// Dry-runs the leading commands to find their cold values. The caller must hold no read lock on a shard, since this takes such locks.
     pub(super) fn plan<'c>(
         calls: impl Iterator<Item = Call<'c>>,
         slots: &SlotMap,
@@ -49,7 +50,7 @@ impl Prefetch {
         (!plan.fetches.is_empty()).then(|| Box::new(plan))
     }
 
-    /// `None` ends the plan.
+    /// Adds the fetches of one call. Returns `None` to end the plan.
     fn add(&mut self, call: Call<'_>, shard: ShardId, replicas: &impl Replicas) -> Option<()> {
         let (Call { command, db, args }, view) = (call, replicas.read(shard, Freshness::Stale)?);
         let (now, random) = (view.now(), 0);
@@ -80,7 +81,8 @@ impl Prefetch {
         self.is_submitted
     }
 
-    /// Waits for the fetches, unless the replicas refuse them. The commands then miss again, and queue at their shards.
+    /// Starts the fetches and waits for them. A replica may refuse them, in which case the commands miss their values again, and are sent
+    /// to their shards.
     pub(super) async fn submit(&mut self, host: &impl Host) {
         self.is_submitted = true;
         let requests = self.fetches.iter_mut().map(|(shard, (needed, ahead))| {

@@ -1,30 +1,31 @@
-//! Spreads large batches of reads over the voters of a shard, so that its leader does no more than they do. See ADR 37.
+//! Spreads large batches of reads over the voters of a shard, so that the leader does no more of this work than each follower. See ADR 37.
 //!
-//! A follower gets a read index, applies its log up to that, and then answers as its leader would. The tokens of all replicas are
-//! alike, because versions are part of the replicated state.
+//! A follower gets a read index, applies its log up to that, and then answers as its leader would. An answer includes a *token* for the
+//! shard's state, against which the next batch checks its keys for changes. A token from one replica is valid at any other, because key
+//! versions are part of the replicated state.
 
 use std::cell::Cell;
 use std::time::Duration;
 
 use base::{Db, NodeId, ShardId};
-use commands::cross::batch::READ;
-use commands::{Meter, ReadContext, Reply, wire};
+use engine::cross::batch::READ;
+use engine::{Meter, ReadContext, Reply, wire};
 use keyspace::{Lookups, ShardState};
 
-use super::read_index::{Backoff, Source, execute, needs_leader};
-use crate::host::within;
+use crate::futures::within;
+use crate::host::{Host, NodeHost};
 use crate::message::{Message, REFUSED};
-use crate::{Host, NodeHost};
+use crate::read_index::{Backoff, ReadProof, execute, needs_leader};
 
-/// A smaller part goes to the leader, which answers in one round trip instead of two.
+/// If a batch has fewer reads than this for a shard, they go to the leader, which answers in one round trip instead of two.
 const COMMANDS_MIN: usize = 64;
 /// The answer of a replica that has not reached the read index in time.
 const LAGS: &[u8] = &[2];
 
-/// How one thread chooses among the voters.
+/// One thread's state for choosing the voter that serves a batch of reads.
 pub(crate) struct Followers {
     pub(crate) commands_min: usize,
-    /// Counts the batches of reads.
+    /// Counts the batches of reads, to rotate through the voters.
     pub(crate) turn: Cell<usize>,
     backoff: Backoff<NodeId>,
 }
@@ -40,7 +41,8 @@ impl Default for Followers {
 }
 
 impl Followers {
-    /// The reply to [`READ`] with that argument, which has so many commands. `None` if the leader is to be asked.
+    /// Has a follower run the internal command `READ`, whose `argument` is an encoded batch of `commands` reads. Returns `None` if the
+    /// leader must be asked.
     pub(crate) async fn read(
         &self,
         host: &impl Host,
@@ -73,7 +75,7 @@ impl Followers {
     }
 }
 
-/// A node's own replica, and otherwise each in turn.
+/// Chooses this node if it is a voter, and otherwise the voters in rotation.
 fn choose(voters: &[NodeId], own: NodeId, turn: usize) -> Option<NodeId> {
     match voters.contains(&own) {
         true => Some(own),
@@ -81,32 +83,29 @@ fn choose(voters: &[NodeId], own: NodeId, turn: usize) -> Option<NodeId> {
     }
 }
 
-/// The answer to [`Message::Read`]: 1 and the reply, [`LAGS`] or [`REFUSED`].
+/// Serves a batch of reads (`Message::Read`) on this node's follower. The answer is the byte 1 and the encoded reply, or `LAGS`, or
+/// `REFUSED` if the replica may not serve reads or the read index was not confirmed.
 pub(crate) async fn serve(host: &impl NodeHost, shard: ShardId, argument: &[u8]) -> Vec<u8> {
     let answer = async {
-        let mut sources = [Source {
-            shard,
-            leader: Some(host.leader_of(shard)?),
-            report: Some(host.term_report(shard).await?),
-            began: None,
-            index: None,
-        }];
-        // Checked first, because waiting for the index turns thrifty replication off.
+        let (leader, report) = (host.leader_of(shard)?, host.term_report(shard).await?);
+        let mut proofs = [ReadProof::at_follower(shard, leader, report, None)];
+        // Check first whether this replica may serve reads at all. Waiting for the read index makes the leader send it every entry at once,
+        // instead of in cheaper batches.
         (host.with_replica(shard, |state, _| (!needs_leader(state)).then_some(()))).await?;
-        host.read_indexes().reach(host, &mut sources).await;
-        let (index, argument) = (sources[0].index?, argument.to_vec());
+        host.read_indexes().confirm(host, &mut proofs).await;
+        let [proof] = proofs;
+        let argument = proof.is_confirmed().then(|| argument.to_vec())?;
         let read = move |state: &ShardState, random| {
-            if !sources[0].is_reached(state) {
+            let Some(state) = proof.check(state) else {
                 return Some(LAGS.to_vec());
-            }
-            let (db, now) = (Db::default(), index.now.max(state.stamp()));
+            };
             let (args, mut out) = ([READ.spec.name.as_bytes(), &argument], vec![1]);
             let before = Lookups::of_thread();
             let reply = execute(
-                state,
+                &state,
                 &READ,
                 &args,
-                ReadContext::new(db, now, random, &Meter::default()),
+                ReadContext::new(Db::default(), state.now, random, &Meter::default()),
             )?;
             (state.metrics).note_lookups(Lookups::of_thread().since(before));
             wire::encode(&reply, &mut out);

@@ -1,9 +1,10 @@
-//! Moves slots between shards while clients use them. `commands::cross::handover` has the part that runs on a shard. See ADR 34.
+//! Moves slots between shards while clients use them. `engine::cross::handover` has the part that runs on a shard. See ADR 34.
 //!
-//! A move goes batch by batch, and each batch is a transaction whose home is the target:
-//! 1. A large batch is copied to the target while writes go on. Its size, and that of the pages in flight, follow the [`Pace`].
+//! A move goes batch by batch, from the *source* shard to the *target*. Each batch is a transaction that the target decides, as its *home*:
+//! 1. A large batch is first copied to the target, page by page, while writes go on (the *early pass*). The sizes of batches and of the
+//!    pages in flight follow the [`Pace`].
 //! 2. The source locks the slots. Commands for them wait from here on.
-//! 3. The keys, or what has changed since step 1, go to the target. The entry with the last of them is the commit.
+//! 3. The keys, or what has changed since step 1, go to the target. The log entry with the last page is the commit.
 //! 4. The source drops the slots, and sends the waiting commands to the target.
 //!
 //! The mover keeps nothing durable. If it dies, [`Recovery`](crate::Recovery) finishes or aborts its batch, and any node can
@@ -14,46 +15,50 @@ mod pace;
 use std::time::Duration;
 
 use base::{KeyFilter, Rng, ShardId, SlotRange, Timestamp};
-use commands::cross::handover::{
+use engine::cross::handover::{
     self, ACCEPT, Batch, KEEP_SCRIPTS, LACKS_LIBRARIES, LACKS_MEMORY, LEAVE, LOCK_LOST, NONCE_MARK,
-    PAGE, Pass, SCRIPTS, STAGE, SURVEY, Survey, numbers,
+    PAGE, Pass, SCRIPTS, STAGE, Survey, numbers,
 };
-use commands::cross::protocol::{self, AWAIT, COMMIT, RELEASE, RENEW, RESOLVE};
-use commands::cross::{Halt, Outcome};
-use commands::libraries::ADVANCE;
-use commands::{Command, Reply};
+use engine::cross::protocol::{self, AWAIT, COMMIT, RELEASE, RENEW, RESOLVE};
+use engine::cross::{Halt, Outcome};
+use engine::libraries::ADVANCE;
+use engine::{Command, Reply};
 use keyspace::{PageCursor, TransactionId};
 use shard::{Commands, Refusal};
 
 use crate::cross::ask;
-use crate::host::{InFlight, META, call};
-use crate::{Host, libraries, refusals};
+use crate::futures::InFlight;
+use crate::host::{Host, META, ask_survey, call, survey};
+use crate::libraries;
+use crate::refusals;
 pub use pace::Pace;
 
 /// After this many failed attempts in a row, the move returns the reason.
 const ATTEMPTS_MAX: u32 = 4;
-/// How long the lock outlives a dead mover, plus 1 ms for so many bytes of the batch. It doubles when a live mover has lost it.
+/// How long the source's lock lasts if the moving node dies, plus 1 ms per `BYTES_PER_MS` of the batch. The time doubles whenever the lock
+/// has expired under a mover that was still working.
 const TIMEOUT_MS: u64 = 1500;
 const BYTES_PER_MS: usize = 100_000;
-/// A larger batch is one slot, so no later attempt can take less.
+/// A batch of more than this size consists of a single slot, so a retry cannot make it smaller.
 const LARGE_SLOT_BYTES: usize = 64 << 20;
-/// How often an attempt waits for another transaction in vain, 500 ms each time.
+/// How many waits of 500 ms for another transaction may time out in one attempt.
 const WAITS_MAX: u32 = 8;
 
 /// An order to move slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// At least 1, and higher than that of any earlier move. A shard that has seen a later move refuses this one.
+    /// The move's sequence number: at least 1, and higher than that of any earlier move. A shard that has seen a later move refuses this
+    /// one.
     pub number: u64,
     /// The owner of the slots.
     pub from: ShardId,
-    /// Their new owner.
+    /// The new owner of the slots.
     pub to: ShardId,
-    /// The slots.
+    /// The slots to move.
     pub range: SlotRange,
 }
 
-/// What one call has moved.
+/// The totals of one [`move_slots`] call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moved {
     /// The number of keys.
@@ -62,11 +67,11 @@ pub struct Moved {
     pub bytes: u64,
 }
 
-/// Moves these keys of the slots that the source still owns, and returns when it has dropped the last of them. Several nodes may do so at
-/// once. `seed` is random.
+/// Moves the selected keys of the slots that the source still owns, and returns when the source has dropped the last of them. Several nodes
+/// may do so at once. `seed` is random.
 ///
 /// # Errors
-/// The reason, for people. Some batches may have moved; repeat the call to go on.
+/// A message for the operator. Some batches may have moved; repeat the call to continue.
 pub async fn move_slots(
     host: &impl Host,
     order: Move,
@@ -111,7 +116,7 @@ pub async fn move_slots(
 /// Why an attempt has ended.
 enum Failure {
     Refused(Refusal),
-    /// By that transaction at the target, if it is known.
+    /// Another transaction holds a lock. Its id is given if that lock is at the target, where the mover then waits for it.
     Locked(Option<TransactionId>),
     Reply(Reply<'static>),
 }
@@ -122,17 +127,18 @@ struct Mover<'h, H> {
     keys: &'h KeyFilter,
     pace: &'h mut Pace,
     rng: Rng,
-    /// The target's epoch.
+    /// The epoch for the mover's transaction ids. The target raises its own epoch when recovery aborts a transaction, and refuses ids with
+    /// a lower one, so that a delayed request cannot commit that transaction after all.
     epoch: u64,
     /// The failed attempts of the current batch.
     failures: u32,
-    /// Those of them that outlived their timeout.
+    /// The failed attempts that lost their lock to a timeout.
     expirations: u32,
     /// The pages that the current attempt has staged.
     staged: u64,
 }
 
-/// The last page of a pass, and the encoded departure.
+/// The last page of a copy pass, and the encoded `Departure`: the source's data about the slots that the target needs to take them over.
 type End = (Vec<u8>, Vec<u8>);
 
 impl<H: Host> Mover<'_, H> {
@@ -153,11 +159,12 @@ impl<H: Host> Mover<'_, H> {
             let source = ask_survey(self.host, from, &argument).await;
             let source = source.map_err(Failure::Reply)?;
             let outcome = match (source.leaving.first(), source.batch) {
-                // The shard is suspended until a task that runs after this one.
+                // A lock whose home is the source itself means that `piccolo recover` has suspended the shard. Only a later task lifts
+                // that, so do not wait.
                 _ if source.leaving.iter().any(|id| id.home == from) => {
                     return Err(Failure::Locked(None));
                 }
-                // Another mover's, or one that recovery has yet to end.
+                // A batch is already leaving the source. It belongs to another mover, or recovery has yet to end it, so wait for it.
                 (Some(id), _) => self.wait(from, *id, false).await.map(|()| None),
                 (None, None) => return Ok(moved),
                 (None, Some(batch)) => {
@@ -182,7 +189,8 @@ impl<H: Host> Mover<'_, H> {
                 Err(Failure::Refused(refusal)) if refusal != Refusal::Uncertain => {
                     return Err(Failure::Refused(refusal));
                 }
-                // Further attempts would only lock the slots and fill the target's log.
+                // The target lacks the memory even for the smallest batch. Further attempts would only lock the slots and fill the target's
+                // log.
                 Err(Failure::Reply(reply)) if reply == LACKS_MEMORY && is_smallest => {
                     return Err(Failure::Reply(reply));
                 }
@@ -207,7 +215,8 @@ impl<H: Host> Mover<'_, H> {
         }
     }
 
-    /// A call finds a script that came with an earlier one at any shard, so these are copied only from a shard that is emptied.
+    /// Copies the scripts that the target lacks. Those from `SCRIPT LOAD` are always copied. Those that only an EVAL has cached are copied
+    /// only if the source is losing its last slots, since EVALSHA finds them at any shard.
     async fn copy_scripts(&mut self, source: &Survey) -> Result<(), Failure> {
         let Move {
             from, to, range, ..
@@ -225,7 +234,8 @@ impl<H: Host> Mover<'_, H> {
         }
     }
 
-    /// Moves one batch, and returns the number of its keys. `version` is the source's before the attempt.
+    /// Moves one batch, and returns the number of its keys. `version` is the source's change count before the attempt: keys that change
+    /// later have a higher version, and are copied again after the early pass.
     async fn attempt(
         &mut self,
         (range, bytes): (SlotRange, usize),
@@ -246,7 +256,8 @@ impl<H: Host> Mover<'_, H> {
             range,
         };
         let outcome = self.transfer(batch, bytes, version).await;
-        // Staged pages, perhaps those of a dead mover, would keep the memory from the target's clients and from a smaller batch.
+        // Make the target drop its staged pages, which may be those of a dead mover. They take memory that its clients or a smaller batch
+        // could use.
         if matches!(&outcome, Err(Failure::Reply(reply)) if *reply == LACKS_MEMORY) {
             let no_pages = [&self.name(batch)[..], &numbers([0]), &[]];
             call(self.host, to, &STAGE, &no_pages).await;
@@ -258,7 +269,7 @@ impl<H: Host> Mover<'_, H> {
     async fn transfer(&mut self, batch: Batch, bytes: usize, version: u64) -> Result<u64, Failure> {
         let Batch { id, from, .. } = batch;
         self.staged = 0;
-        // SWAPDB spoils an early copy, so the last attempt does without.
+        // A SWAPDB invalidates a copy made before the lock, and could make every attempt fail. So the last attempt skips the early pass.
         let is_large = bytes > 2 * self.pace.unit_bytes()
             && self.failures + 1 < ATTEMPTS_MAX
             && !std::mem::take(&mut self.pace.skips_early_pass);
@@ -271,17 +282,19 @@ impl<H: Host> Mover<'_, H> {
             Ok(end) => match self.accept(batch, early, end).await {
                 Ok(Some((time, keys))) => {
                     let commit = protocol::commit_argument(id, time);
-                    // Without an answer, the next survey shows the lock until recovery has committed.
+                    // The result can be ignored: if the commit is lost, the source reports its lock when `run` asks it for the next batch,
+                    // and the mover waits until recovery has committed.
                     call(self.host, from, &COMMIT, &[&commit]).await;
                     return Ok(keys);
                 }
-                // Only the target knows whether the source may be released.
+                // The outcome is unknown, so the source must keep its lock until recovery has asked the target.
                 Ok(None) => return Err(Failure::Refused(Refusal::Uncertain)),
                 Err(failure) => failure,
             },
             Err(failure) => failure,
         };
-        // A value that has changed much is copied whole again.
+        // A value that changes heavily after the early pass is copied in full again, and the target may lack the memory for both copies. If
+        // so, and the batch cannot shrink, the next attempt copies only under the lock.
         self.pace.skips_early_pass = is_large
             && bytes > LARGE_SLOT_BYTES
             && matches!(&failure, Failure::Reply(reply) if *reply == LACKS_MEMORY);
@@ -289,7 +302,8 @@ impl<H: Host> Mover<'_, H> {
         Err(failure)
     }
 
-    /// Asks the target for the commit. Returns its time and the number of keys, or `None` if the outcome is unknown.
+    /// Asks the target to commit. `early` is the number of pages from the early pass. Returns the commit's time and the number of keys, or
+    /// `None` if the outcome is unknown.
     async fn accept(
         &mut self,
         batch: Batch,
@@ -336,8 +350,9 @@ impl<H: Host> Mover<'_, H> {
         self.copy(batch, true, since).await
     }
 
-    /// Stages the pages of a pass, except the last one under the lock. It reads the next page while earlier ones are in flight, and
-    /// the target refuses one that overtakes another.
+    /// Runs one copy pass: reads pages from the source, and stages them at the target. With `is_locked`, the last page is returned instead,
+    /// to go with the commit. With `since`, only the keys changed after that version are copied. The next page is read while earlier ones
+    /// are in flight, and the target refuses a page that arrives out of order.
     async fn copy(
         &mut self,
         batch: Batch,
@@ -369,16 +384,16 @@ impl<H: Host> Mover<'_, H> {
                     }
                     (Some(_), reply) => return Err(Failure::Reply(reply)),
                     (None, reply) => match read_page(reply)? {
-                        (page, Behind::Cursor(next)) => {
+                        (page, Continuation::Cursor(next)) => {
                             self.pace.note_read(took);
                             cursor = Some(next);
                             page
                         }
-                        (page, Behind::Departure(departure)) if is_locked => {
+                        (page, Continuation::Departure(departure)) if is_locked => {
                             end = (page, departure);
                             continue;
                         }
-                        (page, Behind::Departure(_)) => page,
+                        (page, Continuation::Departure(_)) => page,
                     },
                 };
                 let place = numbers([self.staged].into_iter().chain((!is_locked).then_some(1)));
@@ -389,7 +404,8 @@ impl<H: Host> Mover<'_, H> {
         }
     }
 
-    /// Waits until a transaction is gone from a shard, or with `or_granted` until this mover's has its lock there.
+    /// Waits until the transaction `id` has ended on a shard. If `or_granted` is set, `id` is this mover's own, and the wait ends when it
+    /// gets its lock there.
     async fn wait(
         &self,
         shard: ShardId,
@@ -428,25 +444,25 @@ impl<H: Host> Mover<'_, H> {
     }
 }
 
-/// What follows a page.
-enum Behind {
+/// What follows a page: the cursor of the next page, or after the last page the source's encoded `Departure`.
+enum Continuation {
     Cursor(Vec<u8>),
     Departure(Vec<u8>),
 }
 
 /// Reads the reply to [`PAGE`].
-fn read_page(mut reply: Reply<'static>) -> Result<(Vec<u8>, Behind), Failure> {
+fn read_page(mut reply: Reply<'static>) -> Result<(Vec<u8>, Continuation), Failure> {
     let Reply::Array(parts) = &mut reply else {
         return Err(Failure::Reply(reply));
     };
-    let (page, behind) = match &mut parts[..] {
-        [Reply::Bulk(page), Reply::Bulk(next)] => (page, Behind::Cursor(next.to_vec())),
+    let (page, continuation) = match &mut parts[..] {
+        [Reply::Bulk(page), Reply::Bulk(next)] => (page, Continuation::Cursor(next.to_vec())),
         [Reply::Bulk(page), Reply::Null, Reply::Bulk(departure)] => {
-            (page, Behind::Departure(departure.to_vec()))
+            (page, Continuation::Departure(departure.to_vec()))
         }
         _ => return Err(Failure::Reply(reply)),
     };
-    Ok((std::mem::take(page).into_owned(), behind))
+    Ok((std::mem::take(page).into_owned(), continuation))
 }
 
 /// A call of an internal command. `args` lacks its name.
@@ -465,7 +481,7 @@ async fn send(
     Ok(replies.pop().unwrap_or(Reply::Null))
 }
 
-/// As [`send`], and returns `tag` and the time until the reply with it.
+/// Like [`send`], and also returns `tag` and the request's latency.
 async fn timed<T>(
     host: &impl Host,
     shard: ShardId,
@@ -475,25 +491,4 @@ async fn timed<T>(
     let start = host.monotonic();
     let reply = send(host, shard, commands).await;
     (tag, host.monotonic().saturating_sub(start), reply)
-}
-
-/// Asks a shard, and adopts its slot map on this node. With `batch_bytes` 0 the survey has scripts instead of a batch.
-pub(crate) async fn survey(
-    host: &impl Host,
-    shard: ShardId,
-    range: SlotRange,
-    batch_bytes: usize,
-) -> Result<Survey, Reply<'static>> {
-    ask_survey(host, shard, &handover::survey_argument(range, batch_bytes)).await
-}
-
-async fn ask_survey(
-    host: &impl Host,
-    shard: ShardId,
-    argument: &[u8],
-) -> Result<Survey, Reply<'static>> {
-    let reply = call(host, shard, &SURVEY, &[argument]).await;
-    let survey = Survey::of(&reply).ok_or(reply)?;
-    host.adopt_slots(&survey.slots);
-    Ok(survey)
 }

@@ -1,18 +1,19 @@
-//! The tasks that give each slot one owner again after `piccolo recover`. See ADR 43, and `commands::reconcile` for the shards' part.
+//! The tasks that give each slot one owner again after `piccolo recover`. See ADR 43, and `engine::reconcile` for the shards' part.
 
 use base::{Reconciled, ShardId, SlotMap};
-use commands::Reply;
-use commands::cross::handover::numbers;
-use commands::reconcile::{ASSIGN, CLAIM};
+use engine::Reply;
+use engine::cross::handover::numbers;
+use engine::reconcile::{ASSIGN, CLAIM};
 use keyspace::Settings;
 use node::ResizeTask;
 
-use crate::host::{call, join_all};
+use crate::futures::join_all;
+use crate::host::{Host, call};
+use crate::libraries;
 use crate::resize::{ask_all, copy_shared_state};
-use crate::{Host, libraries};
 
-/// Stops all moves, and finds the newest owner of each slot and the newest libraries. `slots` are those of the cluster map.
-/// `None` while a shard has no leader, or a batch of slots is undecided.
+/// Stops all slot moves, finds the newest owner of each slot, and has shard 0 adopt the newest function libraries of any shard. `slots` are
+/// those of the cluster map. `None` while a shard has no leader, or a batch of slots is undecided.
 pub async fn survey(host: &impl Host, task: ResizeTask, slots: &SlotMap) -> Option<Reconciled> {
     let argument = numbers([task.number, task.shards.into()]);
     let claim = async |shard| match call(host, ShardId(shard), &CLAIM, &[&argument]).await {
@@ -29,10 +30,10 @@ pub async fn survey(host: &impl Host, task: ResizeTask, slots: &SlotMap) -> Opti
     Some(slots.reconciled(&states, task.number))
 }
 
-/// Brings the settings, the libraries and the result of [`survey`] to all shards. The recovered ones then serve again.
+/// Copies the settings, the libraries and the result of [`survey`] to all shards. The recovered shards then serve again.
 ///
 /// # Errors
-/// Why it has to be tried again.
+/// The reason why the task must be retried.
 pub async fn assign(
     host: &impl Host,
     task: ResizeTask,

@@ -1,38 +1,42 @@
-//! Runs the steps of `FT.AGGREGATE` on the hits of all shards, and leaves the rows of a cursor at shard 0.
+//! Runs the steps of `FT.AGGREGATE` on the hits of all shards, and stores the remaining rows of a cursor at shard 0.
 
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
-use commands::Reply;
-use commands::argument::{is, parse_integer};
-use commands::searching::{ANSWER_BYTES, CURSOR, Call, CursorCall, Page};
+use engine::Reply;
+use engine::argument::{is, parse_integer};
+use engine::searching::{ANSWER_BYTES, CURSOR, Call, CursorCall, Page};
 use search::Work;
 use search::aggregate::{Aggregation, Rows};
-use search::index::Found;
 
-use super::{Defaults, Outcome, Searcher, Stop, Target, replies};
+use super::{Defaults, Merged, Outcome, Searcher, Stop, Target, replies};
+use crate::cross::TransactionHost;
 use crate::host::{META, call};
-use crate::{Host, refusals};
+use crate::refusals;
 
-/// The thread serves others after this many [steps](Work).
+/// The aggregation yields to other connections after this many steps of `Work`, each of about 10 ns.
 const SLICE_STEPS: u64 = 500_000;
-/// Some clients keep a cursor in a double.
+/// Cursor ids have only this many bits, because some clients store them as doubles.
 const CURSOR_BITS: u32 = 53;
 
-impl<H: Host> Searcher<'_, H> {
+impl<H: TransactionHost> Searcher<'_, H> {
     pub(super) async fn aggregate(
         &mut self,
         target: &Target,
         (aggregation, whole): (&Aggregation, &Call),
-        found: Found,
+        mut merged: Merged,
     ) -> Outcome {
         let steps = whole.steps_max(Defaults::of(&self.known).request_steps);
         let failed = |error: search::Error| Stop::Reply(Reply::error(error));
         let (mut pipeline, mut work) = (aggregation.start(ANSWER_BYTES), Work::within(steps));
-        pipeline.set_matches(found.total);
-        let (mut hits, mut paused_at) = (found.hits.into_iter(), steps);
+        pipeline.set_matches(merged.found.total);
+        let ((mut packed, mut hits), mut paused_at) = (merged.take_hits(whole), steps);
         let Rows { total, mut rows } = loop {
-            if let Some(hit) = hits.next() {
+            if let Some(row) = packed.next() {
+                let row = row.map_err(|_| shard::Refusal::Busy)?;
+                pipeline.push_row(row, &mut work).map_err(failed)?;
+            } else if let Some(hit) = hits.next() {
+                let hit = hit.map_err(|_| shard::Refusal::Busy)?;
                 pipeline.push(hit, &mut work).map_err(failed)?;
             } else if let Some(rows) = pipeline.finish(&mut work).map_err(failed)? {
                 break rows;
@@ -45,6 +49,8 @@ impl<H: Host> Searcher<'_, H> {
                 self.host.sleep(Duration::from_micros(1)).await;
             }
         };
+        drop((packed, hits));
+        drop(merged);
         let Some(cursor) = aggregation.cursor else {
             return Ok(replies::rows(total, rows, self.is_resp3));
         };
@@ -86,7 +92,7 @@ impl<H: Host> Searcher<'_, H> {
             Reply::Bulk(page) => Plain::decode(&page, "page").ok(),
             _ => None,
         };
-        let Page { is_last, rows } = page.ok_or(crate::Refusal::Busy)?;
+        let Page { is_last, rows } = page.ok_or(shard::Refusal::Busy)?;
         let rows = replies::rows(rows.len() as u64, rows, self.is_resp3);
         Ok(replies::page(rows, if is_last { 0 } else { id }))
     }

@@ -1,20 +1,20 @@
-//! The `search-*` settings. Shards do not have them: the coordinator writes them into the call, so all shards read it alike.
+//! The `search-*` settings. Shards do not have them: the coordinator writes them into the call, so all shards interpret it identically.
 
 use std::str::FromStr;
 
-use commands::searching::{Call, DEFAULT_DIALECT, RESULTS_MAX};
+use engine::searching::{Call, DEFAULT_DIALECT, RESULTS_MAX};
 use keyspace::{Limits, Settings};
 use search::Error;
 use search::schema::Schema;
 
-/// What holds for a call that does not say otherwise.
+/// The values for options that a call omits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Defaults {
     pub(super) dialect: u8,
-    /// In milliseconds.
+    /// A query's time limit (`search-timeout`), in milliseconds as decimal text.
     timeout: Vec<u8>,
     results_max: usize,
-    /// `request-max-steps`, which shards have too.
+    /// The limit on the work of one request (`request-max-steps`). Shards have this setting too, so it is not written into the call.
     pub(super) request_steps: u64,
 }
 
@@ -23,7 +23,7 @@ fn number<T: FromStr>(settings: &Settings, name: &str) -> Option<T> {
 }
 
 impl Defaults {
-    /// Those of these settings.
+    /// Reads the defaults from the settings.
     pub fn of(settings: &Settings) -> Defaults {
         let dialect = number(settings, "search-default-dialect");
         Defaults {
@@ -35,7 +35,8 @@ impl Defaults {
         }
     }
 
-    /// Reads a call as [`Call::parse`] does. Also returns the arguments that mean the same without these defaults.
+    /// Reads a call as [`Call::parse`] does. Also returns its arguments with the defaults added as explicit options, to be sent to the
+    /// shards.
     pub(super) fn parse<'a>(
         &'a self,
         args: &[&'a [u8]],
@@ -45,7 +46,7 @@ impl Defaults {
         // The client's own options follow, and override these.
         let options: [&[u8]; 4] = [b"dialect", dialect, b"timeout", &self.timeout];
         let explicit = [&args[..3], &options, &args[3..]].concat();
-        // An error may name a position among the client's arguments.
+        // An error may name an argument's position, so parse the client's original arguments again to get the right one.
         let call = Call::parse(&explicit, schema)
             .map_err(|error| (Call::parse_in(self.dialect, args, schema).err()).unwrap_or(error))?;
         match &call {

@@ -1,25 +1,31 @@
-//! Changes of indexes and aliases. Each is a change of [settings](crate::settings) on condition of their version.
+//! Changes of indexes and aliases. Each is a change of [settings](crate::settings) that applies only if those still have the version that
+//! this node knows.
 
 use std::sync::Arc;
 
-use base::Rng;
-use commands::Reply;
-use commands::argument::is;
-use commands::searching::Call;
+use base::spare::Spare;
+use base::{Feature, Rng};
+use engine::Reply;
+use engine::argument::is;
+use engine::searching::Call;
 use keyspace::Settings;
 use keyspace::indexes::definitions::{self as stored, setting_of_alias, setting_of_index};
 use search::schema::Schema;
 
 use super::{Outcome, REDEFINITIONS_MAX, Searcher, Stop, Target, UNKNOWN_INDEX};
+use crate::cross::{self, TransactionHost};
+use crate::refusals;
 use crate::settings::{self, Changes};
-use crate::{Host, cross, refusals};
 
 /// The longest name of an index or alias.
 const NAME_BYTES_MAX: usize = 1024;
 /// The most indexes.
-const INDEXES_MAX: usize = 1024;
-/// The most that all definitions and aliases take. The rest of the settings' space is for users.
-const DEFINITIONS_BYTES_MAX: usize = Settings::BYTES_MAX / 2;
+const INDEXES_MAX: usize = 100_000;
+/// Before format 5: the most indexes, and the most bytes of index and alias definitions.
+const FORMAT4_MAX: (usize, usize) = (1024, Settings::BYTES_MAX / 2);
+/// Beyond the index count of [`FORMAT4_MAX`], a new index needs this much spare memory on the client's node. Even an empty index costs
+/// every replica memory and startup time.
+const SPARE_BYTES: usize = 16 << 20;
 /// `FT.DROPINDEX DD` finds and deletes this many keys at a time.
 const DELETED_KEYS: &[u8] = b"10000";
 
@@ -36,13 +42,13 @@ fn name_of(arg: &[u8]) -> Outcome<&str> {
     ))
 }
 
-/// Whether a flush has anything to [drop](drop_all).
+/// Whether any search index is defined. If so, a flush of database 0 must call `drop_all`.
 pub fn has_indexes(settings: &Settings) -> bool {
     stored::indexes(settings).next().is_some()
 }
 
 /// Drops all indexes and aliases, as a flush of database 0 does in Redis. The reply is `OK` or a refusal.
-pub async fn drop_all(host: &impl Host, known: Arc<Settings>) -> Reply<'static> {
+pub async fn drop_all(host: &impl TransactionHost, known: Arc<Settings>) -> Reply<'static> {
     let mut searcher = Searcher {
         host,
         known,
@@ -65,31 +71,43 @@ pub async fn drop_all(host: &impl Host, known: Arc<Settings>) -> Reply<'static> 
             return refusal;
         }
     }
-    refusals::reply(crate::Refusal::Busy)
+    refusals::reply(shard::Refusal::Busy)
 }
 
-impl<H: Host> Searcher<'_, H> {
+impl<H: TransactionHost> Searcher<'_, H> {
+    fn require_upgrade(&self, otherwise: &'static str) -> Outcome<()> {
+        let has_it = self.host.has_feature(Feature::ManyIndexes);
+        has_it.then_some(()).ok_or(refusal(otherwise))
+    }
+
     async fn change(&self, changes: Changes) -> Outcome {
         let added = changes
             .iter()
             .filter_map(|it| Some(it.0.len() + it.1.as_ref()?.len()));
-        let present = stored::indexes(&self.known).chain(stored::aliases(&self.known));
-        let present: usize = present.map(|it| it.0.len() + it.1.len()).sum();
-        if added
+        let bytes = added
             .max()
-            .is_some_and(|it| present + it > DEFINITIONS_BYTES_MAX)
-        {
+            .map_or(0, |it| it + stored::size_bytes(&self.known));
+        if bytes > FORMAT4_MAX.1 {
+            self.require_upgrade(
+                "ERR more than 512 KiB of index definitions need format 5; upgrade all nodes first",
+            )?;
+        }
+        if bytes > stored::BYTES_MAX {
             return Err(refusal(
-                "ERR the definitions of indexes and aliases would exceed 512 KiB; drop some first",
+                "ERR the definitions of indexes and aliases would exceed 8 MiB; drop some first",
             ));
         }
         let shards = self.host.routing().shards();
         let reply = settings::change_at(self.host, shards, Some(&self.known), &changes).await;
-        reply.ok_or(Stop::Unless(refusals::reply(crate::Refusal::Busy)))
+        reply.ok_or(Stop::Unless(refusals::reply(shard::Refusal::Busy)))
     }
 
     async fn define(&self, name: &str, args: &[&[u8]]) -> Outcome {
-        self.permit(&Schema::parse(args)?, false)?;
+        let schema = Schema::parse(args)?;
+        self.permit(&schema, false)?;
+        if schema.indexes_all.is_some() {
+            self.require_upgrade("ERR INDEXALL needs format 5; upgrade all nodes first")?;
+        }
         self.change(vec![(setting_of_index(name), Some(stored::encode(args)))])
             .await
     }
@@ -99,9 +117,20 @@ impl<H: Host> Searcher<'_, H> {
         if stored::resolve(&self.known, args[1]).is_some() {
             return Err(refusal("Index already exists"));
         }
-        if stored::indexes(&self.known).count() >= INDEXES_MAX {
+        let count = stored::count(&self.known);
+        if count >= FORMAT4_MAX.0 {
+            self.require_upgrade(
+                "ERR more than 1024 indexes need format 5; upgrade all nodes first",
+            )?;
+            if (self.host.spare().and_then(Spare::bytes)).is_some_and(|it| it < SPARE_BYTES) {
+                return Err(refusal(
+                    "OOM this node has no memory for more indexes; drop some, or add memory",
+                ));
+            }
+        }
+        if count >= INDEXES_MAX {
             return Err(refusal(
-                "ERR there are 1024 indexes, which is the limit; drop one first",
+                "ERR there are 100000 indexes, which is the limit; drop one first",
             ));
         }
         self.define(name, &args[2..]).await
@@ -123,7 +152,8 @@ impl<H: Host> Searcher<'_, H> {
             }
         }
         let extended = [&stored::arguments(&target.definition), &args[4..]].concat();
-        // An option at the front would change the last field.
+        // The new arguments must begin with a field. If they began with an option, it would silently change the index's last existing
+        // field.
         let schema = Schema::parse(&extended)?;
         if schema
             .fields
@@ -141,7 +171,7 @@ impl<H: Host> Searcher<'_, H> {
         let target = self.target(args[1])?;
         match args[2..] {
             [] => {}
-            // Clients send an empty argument in place of an option.
+            // Some clients send an empty argument when `DD` is not wanted.
             [b""] => {}
             [option] if is(option, "dd") => self.delete_documents(&target).await?,
             _ => {
@@ -156,7 +186,7 @@ impl<H: Host> Searcher<'_, H> {
         self.change(names.map(|it| (it, None)).collect()).await
     }
 
-    /// The index stays until they are gone, so a call that has failed can be repeated.
+    /// Deletes an index's documents. The index stays until they are gone, so a failed call can be repeated.
     async fn delete_documents(&mut self, target: &Target) -> Outcome<()> {
         self.permit(&target.schema, true)?;
         let name = target.name.as_bytes();
@@ -170,10 +200,10 @@ impl<H: Host> Searcher<'_, H> {
             DELETED_KEYS,
         ];
         let call = Call::parse(&args, &target.schema)?;
-        // Other clients may add documents faster than they go.
+        // Delete at most as many documents as the searches have counted: other clients may add documents faster than they are deleted.
         let mut left = u64::MAX;
         while left > 0 {
-            let found = self.find(target, &call, &args).await?;
+            let found = self.find(target, &call, &args).await?.found;
             left = left
                 .min(found.total)
                 .saturating_sub(found.hits.len() as u64);

@@ -1,10 +1,11 @@
 //! The reply of `FT.INFO`.
 //!
-//! Some clients read its fields by position: node-redis 4 reads all up to `stopwords_list`, and fails if one before that is missing.
-//! So Redis's metrics that have no counterpart here are 0 or empty, and `inverted_sz_mb` counts all memory but that of vectors.
+//! Some clients read its fields by position: node-redis 4 reads all up to `stopwords_list`, and fails if one before that is missing. So
+//! Redis's metrics that have no counterpart here are still listed, as 0 or empty. `inverted_sz_mb` counts all the index's memory except
+//! that of vectors.
 
-use commands::Reply;
-use commands::searching::Description;
+use engine::Reply;
+use engine::searching::Description;
 use search::index::Counts;
 use search::schema::{Field, FieldKind, KeyType, Schema};
 use search::text::Language;
@@ -26,7 +27,7 @@ pub(super) fn reply(target: &Target, parts: &[Description], is_resp3: bool) -> R
         ("index_definition", definition(schema)),
         ("attributes", Reply::Array(attributes.collect())),
     ];
-    pairs.extend(metrics(parts, schema.stop_words.0.as_deref()));
+    pairs.extend(metrics(parts, schema.stop_words.listed.as_deref()));
     map(pairs)
 }
 
@@ -105,6 +106,7 @@ fn definition(schema: &Schema) -> Reply<'static> {
     pairs.push(("default_score", Reply::Double(schema.default_score)));
     pairs.extend((schema.score_field.iter()).map(|it| ("score_field", bulk(&*it.text))));
     pairs.extend((schema.payload_field.iter()).map(|it| ("payload_field", bulk(&*it.text))));
+    pairs.extend((schema.indexes_all).map(|it| ("indexes_all", bulk(it.to_string()))));
     map(pairs)
 }
 

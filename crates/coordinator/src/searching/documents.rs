@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use commands::Reply;
-use commands::argument::{SYNTAX, is};
-use commands::searching::{ANSWER_BYTES, Call};
+use engine::Reply;
+use engine::argument::{SYNTAX, is};
+use engine::searching::{ANSWER_BYTES, Call};
 use keyspace::indexes::row_bytes;
 use search::query::LIST_ARGUMENTS_MAX;
 
 use super::{Outcome, Searcher, Stop, replies};
-use crate::{Host, cross, refusals};
+use crate::cross::{self, TransactionHost};
+use crate::refusals;
 
-impl<H: Host> Searcher<'_, H> {
-    /// Deletes a key under one of the index's prefixes, which is what the user's access is checked for.
+impl<H: TransactionHost> Searcher<'_, H> {
+    /// `FT.DEL`. It deletes only keys under one of the index's prefixes, because the user's access is checked only for those.
     pub(super) async fn delete_document(&mut self, args: &[&[u8]]) -> Outcome {
         let target = self.target(args[1])?;
         self.permit(&target.schema, true)?;
         Ok(match args[3..] {
-            // An index has no document without its key, so `DD` is implied.
+            // The `DD` option, which also deletes the key, is implied: a document cannot leave the index while its key exists.
             [option] if !is(option, "dd") => SYNTAX,
             [_, _, ..] => SYNTAX,
             _ if !target.schema.covers(args[2]) => Reply::ZERO,
@@ -50,10 +51,10 @@ impl<H: Host> Searcher<'_, H> {
         ];
         let args = [&head, keys].concat();
         let call = Call::parse(&args, &target.schema)?;
-        let hits = self.find(&target, &call, &args).await?.hits;
+        let hits = self.find(&target, &call, &args).await?.found.hits;
         let found = BTreeMap::from_iter(hits.iter().map(|it| (&it.key[..], &it.fields)));
         let each = || keys.iter().map(|key| found.get(key));
-        // A key may be named many times.
+        // Check the size before building the reply, since a key that is named many times is copied each time.
         if each().flatten().map(|it| row_bytes(it)).sum::<usize>() > ANSWER_BYTES {
             return Err(Stop::Reply(refusals::text(
                 "ERR the documents take more than 256 MiB; ask for fewer keys",

@@ -1,39 +1,39 @@
 //! The memory that a search holds on its client's node.
 //!
-//! Its hits are copied into its rows, its reply and its cursor, so it reserves those copies as the hits arrive. If they do not fit beside
-//! those of other requests, it drops all that it has, waits until they do, and starts again.
+//! A search copies its hits into rows, the reply and a cursor, so it reserves memory for those copies as the hits arrive. If they do not
+//! fit beside other requests, the search drops its hits, waits for enough memory, and starts again.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use base::spare::{Reservation, Spare, WAIT};
-use commands::Reply;
-use commands::transient::{LEAST_BYTES, NO_MEMORY, SHORT_OF_MEMORY};
+use engine::Reply;
+use engine::transient::{LEAST_BYTES, NO_MEMORY, SHORT_OF_MEMORY};
 
-use crate::Host;
+use crate::host::Host;
 
-/// So many copies of the hits exist beside them at most.
+/// The most copies of the hits that exist in addition to the originals.
 const COPIES: usize = 2;
-/// A waiting search tries again this often.
+/// The polling interval of a search that waits for memory.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// That of one call.
+/// The memory reservation of one call.
 #[derive(Default)]
 pub struct Memory {
     reserved: RefCell<Reservation>,
     /// The size of the answers to the current attempt, also of those that were dropped.
     answer_bytes: Cell<usize>,
-    /// When the first wait ends.
+    /// When the call stops waiting for memory. The first wait sets this deadline, and later ones share it.
     until: Option<Duration>,
 }
 
 impl Memory {
-    /// An attempt begins.
+    /// Resets the count for a new attempt.
     pub(super) fn reset(&self) {
         self.answer_bytes.set(0);
     }
 
-    /// Counts an answer. False if it must be dropped.
+    /// Counts an answer. Returns false if it does not fit, and must be dropped.
     pub(super) fn add(&self, host: &impl Host, bytes: usize) -> bool {
         self.answer_bytes.update(|it| it + bytes);
         self.hold(host, self.answer_bytes.get())
@@ -58,7 +58,8 @@ impl Memory {
         Err(self.refuse(host))
     }
 
-    /// Frees the reservation, and returns the reply. A retry can help if other requests hold memory, or if the node has almost none.
+    /// Frees the reservation, and returns the error reply. The error suggests a retry if other requests hold memory, or if the node has
+    /// almost none.
     pub(super) fn refuse(&self, host: &impl Host) -> Reply<'static> {
         self.reserved.take();
         let is_crowded = |spare: &Spare| spare.is_reserved() || !spare.covers(LEAST_BYTES);

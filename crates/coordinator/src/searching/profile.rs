@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
-use commands::Reply;
-use commands::argument::is;
-use commands::searching::Call;
+use engine::Reply;
+use engine::argument::is;
+use engine::searching::Call;
 
 use super::replies::{self, bulk, integer, map};
 use super::{Defaults, Outcome, Searcher, Stop};
-use crate::{Host, refusals};
+use crate::cross::TransactionHost;
+use crate::refusals;
 
 const fn refusal(text: &'static str) -> Stop {
     Stop::Reply(refusals::text(text))
@@ -44,7 +45,7 @@ fn phase(name: &'static str, time: Duration, count: u64) -> Reply<'static> {
     ])
 }
 
-impl<H: Host> Searcher<'_, H> {
+impl<H: TransactionHost> Searcher<'_, H> {
     pub(super) async fn profile(&mut self, args: &[&[u8]]) -> Outcome {
         let (args, is_limited) = profiled(args)?;
         let (host, began) = (self.host, self.host.monotonic());
@@ -54,16 +55,16 @@ impl<H: Host> Searcher<'_, H> {
             return Err(refusal("FT.PROFILE does not support cursor"));
         }
         let parsed_at = host.monotonic();
-        let found = self.find(&target, &call, &args).await?;
-        let (found_at, total, hits) = (host.monotonic(), found.total, found.hits.len() as u64);
+        let merged = self.find(&target, &call, &args).await?;
+        let (found_at, total, hits) = (host.monotonic(), merged.found.total, merged.count() as u64);
         let (query, last_phase, results) = match &call {
             Call::Search(it) => (
                 &it.query,
                 "Reply",
-                replies::search(it, found, self.is_resp3),
+                replies::search(it, merged.found, self.is_resp3),
             ),
             Call::Aggregate(it) => {
-                let rows = self.aggregate(&target, (it, &call), found);
+                let rows = self.aggregate(&target, (it, &call), merged);
                 (&it.query, "Aggregation", rows.await?)
             }
             Call::Tags(_) => unreachable!("only searches and aggregations are profiled"),

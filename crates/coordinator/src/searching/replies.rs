@@ -1,9 +1,9 @@
 //! The replies of `FT.SEARCH` and `FT.AGGREGATE`, which have other shapes in RESP3.
 
-use commands::Reply;
+use engine::Reply;
 use search::Value;
 use search::content::Fields;
-use search::index::{Found, Hit, Order};
+use search::index::Found;
 use search::request::Search;
 
 pub(super) fn bulk(bytes: impl Into<Vec<u8>>) -> Reply<'static> {
@@ -41,7 +41,7 @@ fn fields(all: impl IntoIterator<Item = (Vec<u8>, Value)>) -> Reply<'static> {
     )
 }
 
-/// Names and values in turn, also in RESP3.
+/// A flat array of alternating names and values, in RESP3 too.
 pub(super) fn flat(all: &Fields) -> Reply<'static> {
     let pairs = all.iter().cloned();
     Reply::Array((pairs.flat_map(|(name, it)| [bulk(name), value(it)])).collect())
@@ -75,6 +75,15 @@ fn push_result(
     }
 }
 
+fn sort_key(value: Option<&Value>) -> Reply<'static> {
+    let sign = match value {
+        Some(Value::Text(_)) => b"$",
+        _ => b"#",
+    };
+    let text = value.and_then(Value::to_text);
+    text.map_or(Reply::Null, |it| bulk([sign, &it[..]].concat()))
+}
+
 pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'static> {
     let mut elements = Vec::new();
     let best = found.hits.first().map(|it| it.score);
@@ -87,42 +96,24 @@ pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'st
         .skip(search.offset)
         .take(search.count)
     {
-        let Hit {
-            key,
-            score,
-            distances,
-            sort_key,
-            payload,
-            fields: loaded,
-        } = hit;
-        let distance = |at: usize| Some(Value::Number((*distances.get(at)?)?.into()));
-        let mut parts = vec![("id", bulk(key))];
-        parts.extend(
-            search
-                .with_scores
-                .then_some(("score", Reply::Double(score / unit))),
+        let sort_key = (search.with_sort_keys)
+            .then(|| sort_key(hit.sorted_by(search.order, &search.query).as_ref()));
+        let (named, doubles) = (search.distances.iter(), &search.query.double_distances);
+        let distances = Vec::from_iter(
+            named.filter_map(|(at, name)| Some((name.clone(), hit.distance(*at, doubles)?))),
         );
+        let mut parts = vec![("id", bulk(hit.key))];
+        parts.extend((search.with_scores).then_some(("score", Reply::Double(hit.score / unit))));
         if search.query.yields_payloads {
-            let payload = Some(payload).filter(|it| !it.is_empty());
+            let payload = Some(hit.payload).filter(|it| !it.is_empty());
             parts.push(("payload", payload.map_or(Reply::Null, bulk)));
         }
-        if search.with_sort_keys {
-            let sort_key = match search.order {
-                Order::Distance(at, _) => distance(at).unwrap_or_default(),
-                _ => sort_key,
-            };
-            let sign = if matches!(sort_key, Value::Number(_)) {
-                b"#"
-            } else {
-                b"$"
-            };
-            let text = sort_key.to_text().map(|it| [sign, &it[..]].concat());
-            parts.push(("sortkey", text.map_or(Reply::Null, bulk)));
-        }
+        parts.extend(sort_key.map(|it| ("sortkey", it)));
         if search.projection.is_some() {
-            let named = search.distances.iter();
-            let distances = named.filter_map(|(at, name)| Some((name.clone(), distance(*at)?)));
-            parts.push(("extra_attributes", fields(distances.chain(loaded))));
+            parts.push((
+                "extra_attributes",
+                fields(distances.into_iter().chain(hit.fields)),
+            ));
         }
         push_result(&mut elements, parts, is_resp3);
     }
@@ -141,7 +132,7 @@ pub(super) fn rows(total: u64, rows: Vec<Fields>, is_resp3: bool) -> Reply<'stat
     result(total, elements, is_resp3)
 }
 
-/// Rows of a cursor, which is 0 after the last.
+/// A page of rows with the cursor id, which is 0 after the last page.
 pub(super) fn page(rows: Reply<'static>, cursor: u64) -> Reply<'static> {
     Reply::Array(vec![rows, integer(cursor)])
 }

@@ -1,41 +1,42 @@
 //! Reads an index on all shards at one moment, usually without a lock.
 //!
-//! 1. If scores are needed, the shards' statistics are added.
-//! 2. Each shard finds its best hits, and the coordinator merges them. Keys expire by the latest time among the shards, so one
-//!    that has judged a key by an earlier time is asked again.
-//! 3. Each shard waits for the transactions that are prepared there, and checks that no change since step 2 has affected the merged
-//!    result. It then returns the fields of its winners.
+//! 1. If scores are needed, the shards' term statistics are summed.
+//! 2. Each shard finds its best hits, and the coordinator merges them. All shards must judge expiry by the same time, the latest among
+//!    them. A shard is therefore asked again if one of its documents expires between its own time and that one.
+//! 3. Each shard waits for the transactions that are prepared there (it has voted, but not run them yet), and checks that no change since
+//!    step 2 has affected the merged result. It then returns the fields of its documents in that result.
 //!
-//! If all shards confirm, and own the same slots as before, the result was true at the end of step 2. A write that a client could
-//! see by then was applied or prepared on each of its shards, so step 3 has found it. After repeated conflicts, the same steps run
-//! under the locks of a [`Cut`]. A single shard answers in one step.
+//! If all shards confirm, and own the same slots as before, the result was true at the end of step 2. A write that a client could see by
+//! then was applied or prepared on each of its shards, so step 3 has found it. After repeated conflicts, the same steps run under the locks
+//! of a [`Cut`], which pause all writes. A single shard answers in one step.
 
 use std::time::Duration;
 
 use base::layout::{Layout, Plain};
 use base::{Db, ShardId, Timestamp};
-use commands::Reply;
-use commands::cross::mark::{MARK, Mark};
-use commands::cross::{Halt, protocol};
-use commands::searching::{
+use engine::Reply;
+use engine::cross::mark::{MARK, Mark};
+use engine::cross::{Halt, protocol};
+use engine::searching::{
     ANSWER_BYTES, Answer, Call, Description, NOT_SEARCHED, Question, Request, SEARCH, digest,
 };
 use keyspace::TransactionId;
-use search::index::{Cutoff, Found, Statistics};
+use search::index::Statistics;
 use shard::{Commands, Refusal};
 
-use super::{Memory, Outcome, Searcher, Stop, Target, UNKNOWN_INDEX};
-use crate::cross::{owns_all_slots, shards_of_store, unlocked};
-use crate::host::{META, join_all};
-use crate::{Cut, Host, refusals};
+use super::{Memory, Merged, Outcome, Searcher, Stop, Target, UNKNOWN_INDEX};
+use crate::cross::{Cut, TransactionHost, owns_all_slots, shards_of_store, unlocked};
+use crate::futures::join_all;
+use crate::host::META;
+use crate::refusals;
 
 /// A search takes locks after this many conflicts.
 const CONFLICTS_MAX: u32 = 3;
-/// It waits this long for an index that is being filled, and for slots that are moving.
+/// How long a search waits for an index that is being built, and for slots that are moving.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The pauses meanwhile double between these.
+/// The pause between attempts doubles from the first value to the second.
 const PAUSES: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(100)];
-/// Its locks last no longer than this, because all writes wait for them.
+/// The longest time that a search holds its locks, because all writes wait for them.
 const LOCKS_MAX: Duration = Duration::from_secs(2);
 
 const TOO_SLOW: Reply<'static> = refusals::text(
@@ -46,7 +47,7 @@ const TOO_SLOW: Reply<'static> = refusals::text(
 enum Retry {
     /// A write has interfered.
     Conflict,
-    /// It is too early. This is the reply once the time is over.
+    /// An index or a slot is not ready yet. This is the reply after the timeout.
     Wait(Reply<'static>),
     /// The answers do not fit into memory now.
     Memory,
@@ -74,7 +75,7 @@ struct Attempt<'a, H> {
     time: Option<Timestamp>,
 }
 
-impl<H: Host> Searcher<'_, H> {
+impl<H: TransactionHost> Searcher<'_, H> {
     fn attempt_of<'a>(&'a self, target: &Target, args: &'a [&'a [u8]]) -> Attempt<'a, H> {
         self.memory.reset();
         Attempt {
@@ -88,7 +89,7 @@ impl<H: Host> Searcher<'_, H> {
         }
     }
 
-    /// The part of each shard, each at its own moment.
+    /// Each shard's description of the index. The shards are not read at one moment.
     pub(super) async fn describe(
         &self,
         target: &Target,
@@ -113,7 +114,8 @@ impl<H: Host> Searcher<'_, H> {
         }
     }
 
-    /// Leaves a call at the leaders under an id, with the statistics as they are now.
+    /// For a search in `MULTI`: registers the call at the shards' leaders under `id`, with the current term statistics, so that the
+    /// transaction can run it.
     pub(super) async fn queue(
         &self,
         target: &Target,
@@ -141,7 +143,7 @@ impl<H: Host> Searcher<'_, H> {
         call: &Call,
         args: &[&[u8]],
         (id, shards): (u64, Vec<ShardId>),
-    ) -> Outcome<Found> {
+    ) -> Outcome<Merged> {
         let (attempt, mut parts) = (self.attempt_of(target, args), Vec::new());
         let each = (shards.iter()).map(|it| attempt.ask(*it, Question::Collect(id)));
         for outcome in join_all(each).await {
@@ -151,7 +153,7 @@ impl<H: Host> Searcher<'_, H> {
                 _ => return Err(Stop::Reply(NOT_SEARCHED)),
             }
         }
-        Ok(merge(call, parts).0)
+        Ok(Merged::new(call, parts)?.0)
     }
 
     /// The result of a call, with the fields that it wants.
@@ -160,7 +162,7 @@ impl<H: Host> Searcher<'_, H> {
         target: &Target,
         call: &Call,
         args: &[&[u8]],
-    ) -> Outcome<Found> {
+    ) -> Outcome<Merged> {
         let (host, mut waits, mut conflicts) = (self.host, Waits::new(self.host), 0);
         let mut cut = Cut::locking(host, self.rng.draw(), LOCKS_MAX);
         loop {
@@ -179,7 +181,7 @@ impl<H: Host> Searcher<'_, H> {
                 Ok(found) => return Ok(found),
                 Err(Retry::Memory) => self.memory.wait(host).await.map_err(Stop::Reply)?,
                 Err(Retry::Conflict) if host.monotonic() < began + LOCKS_MAX => conflicts += 1,
-                // Locks would expire before it ends.
+                // This attempt took longer than `LOCKS_MAX`, so locks would expire before the search ends. Keep trying without them.
                 Err(Retry::Conflict) => {
                     conflicts = 0;
                     waits.after(Retry::Wait(TOO_SLOW)).await?;
@@ -200,7 +202,7 @@ struct Waits<'w, H> {
     pause: Duration,
 }
 
-impl<'w, H: Host> Waits<'w, H> {
+impl<'w, H: TransactionHost> Waits<'w, H> {
     fn new(host: &'w H) -> Waits<'w, H> {
         Waits {
             host,
@@ -224,7 +226,7 @@ impl<'w, H: Host> Waits<'w, H> {
     }
 }
 
-impl<H: Host> Attempt<'_, H> {
+impl<H: TransactionHost> Attempt<'_, H> {
     async fn statistics(&self, call: &Call) -> Result<Statistics, Retry> {
         let (selection, mut statistics) = (call.selection(Timestamp::ZERO), Statistics::default());
         if selection.is_some_and(|it| it.needs_statistics()) {
@@ -237,10 +239,10 @@ impl<H: Host> Attempt<'_, H> {
         Ok(statistics)
     }
 
-    async fn find(&mut self, call: &Call) -> Result<Found, Retry> {
+    async fn find(&mut self, call: &Call) -> Result<Merged, Retry> {
         if let [_] = self.shards[..] {
             return match self.ask_all(|_| Question::Whole).await?.pop() {
-                Some((_, Answer::Found(_, found))) => Ok(found),
+                Some((_, Answer::Found(_, found))) => Ok(Merged::whole(call, found)?),
                 _ => Err(Refusal::Busy.into()),
             };
         }
@@ -259,13 +261,15 @@ impl<H: Host> Attempt<'_, H> {
             .filter(|(_, it)| it.0.next_expiry.is_some_and(|at| Some(at) <= time));
         let again = |at: usize| self.ask(self.shards[at], Question::Find(statistics.clone()));
         for (at, answered) in join_all(behind.map(async |(at, _)| (at, again(at).await))).await {
-            // Step 3 checks all changes since the first answer.
+            // Keep the token from the shard's first answer. It identifies the state of the index at that moment, so step 3 checks all
+            // changes since then.
             let (_, Answer::Found(_, found)) = answered? else {
                 return Err(Refusal::Busy.into());
             };
             parts[at] = found;
         }
-        let (mut found, cutoff) = merge(call, parts);
+        let (mut merged, cutoff) = Merged::new(call, parts)?;
+        let found = &mut merged.found;
         // For each shard, the positions of the hits whose fields it returns.
         let mut wanted = vec![Vec::new(); self.shards.len()];
         if let (Call::Search(search), Some(_)) = (call, call.projection()) {
@@ -291,15 +295,16 @@ impl<H: Host> Attempt<'_, H> {
                 found.hits[position].fields = fields;
             }
         }
-        Ok(found)
+        Ok(merged)
     }
 
-    /// One round. `question` takes a position among the shards, and the answers are in that order.
+    /// Asks all shards. `question` gets an index into `shards`, and the answers are in that order.
     async fn ask_all(&self, question: impl Fn(usize) -> Question) -> Result<Vec<Answered>, Retry> {
         let shards = self.shards.iter().enumerate();
         let each = shards.map(async |(at, shard)| (at, self.ask(*shard, question(at)).await));
         let mut outcomes = join_all(each).await;
-        // Shard 0 comes first, so that an index that it has dropped is not awaited elsewhere.
+        // Sorting puts shard 0's error first. If shard 0 has dropped the index, that ends the call, which would otherwise wait for another
+        // shard to build it.
         outcomes.sort_by_key(|(at, _)| *at);
         let all: Result<Vec<Answered>, Retry> = outcomes.into_iter().map(|it| it.1).collect();
         let moving = || Retry::Wait(refusals::reply(Refusal::Busy));
@@ -317,9 +322,11 @@ impl<H: Host> Attempt<'_, H> {
 
     async fn ask(&self, shard: ShardId, question: Question) -> Result<Answered, Retry> {
         let is_last = matches!(question, Question::Whole | Question::Check { .. });
-        // Such an answer may be large, and cannot be made again.
+        // The answer to `Collect` may be large, and cannot be computed again. So it is requested at once as a background job (`is_long`),
+        // and kept even if memory is short.
         let is_collected = matches!(question, Question::Collect(_));
         let mut request = Request {
+            reads_numerals: true,
             is_long: is_collected,
             definition: self.definition,
             limit_bytes: ANSWER_BYTES.min(2 * ANSWER_BYTES / self.shards.len()) as u64,
@@ -394,14 +401,4 @@ fn not_ready(shard: ShardId, permille: u16, lacks_memory: bool) -> Retry {
             "TRYAGAIN the index is still being built ({percent} % on shard {shard}); FT.INFO shows its progress"
         ))),
     }
-}
-
-fn merge(call: &Call, parts: Vec<Found>) -> (Found, Cutoff) {
-    if let Some(selection) = call.selection(Timestamp::ZERO) {
-        return selection.merge(parts);
-    }
-    let mut hits = Vec::from_iter(parts.into_iter().flat_map(|it| it.hits));
-    hits.sort_by(|one, other| one.key.cmp(&other.key));
-    hits.dedup();
-    (Found { total: 0, hits }, Cutoff::default())
 }

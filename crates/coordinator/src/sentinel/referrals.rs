@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
-/// The longest time between a lookup and its connection; it allows for three lost SYNs.
+/// The longest time between a client's lookup and its data connection. It allows for three lost TCP SYN packets.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Beyond this, the host with the oldest lookup is forgotten.
 pub(super) const HOSTS_MAX: usize = 4096;
@@ -16,7 +16,8 @@ pub struct Referrals {
 }
 
 impl Referrals {
-    /// Behind NAT, nodes may see different addresses for one client, so all hosts count as one.
+    /// Creates an empty record. With `is_behind_nat`, all hosts count as one, because nodes may then see different addresses for one
+    /// client.
     pub fn new(is_behind_nat: bool) -> Referrals {
         Referrals {
             hosts: BTreeMap::new(),
@@ -24,17 +25,18 @@ impl Referrals {
         }
     }
 
-    /// A client on `host` is being given this node's address as that of the master.
+    /// Records that a client on `host` is being given this node's address as the master.
     pub fn add(&mut self, host: IpAddr, now: Duration) {
         self.insert(host, now, false);
     }
 
-    /// The same for the list of replicas.
+    /// Records that a client on `host` is being given the list of replicas.
     pub fn add_reader(&mut self, host: IpAddr, now: Duration) {
         self.insert(host, now, true);
     }
 
-    /// Whether a client on `host` takes this node for a replica, unless it is the master.
+    /// Whether the last lookup from `host` was recent and asked for the replicas. Its client then takes this node for a replica, unless
+    /// this node is the master.
     pub(super) fn expects_replica(&self, host: IpAddr, now: Duration) -> bool {
         self.is_recent(host, now) && self.hosts[&self.key(host)].1
     }
@@ -55,7 +57,8 @@ impl Referrals {
             .is_some_and(|(at, _)| now <= *at + WINDOW)
     }
 
-    /// The same for a connection that sends `ROLE`, as a client does to verify an address that it has cached.
+    /// Like [`Referrals::is_recent`], but without a time limit. It is for a connection that sends `ROLE`, as a client does to verify a
+    /// cached address.
     pub fn contains(&self, host: IpAddr) -> bool {
         self.hosts.contains_key(&self.key(host))
     }

@@ -172,10 +172,10 @@ fn one_unavailable_shard_moves_clients_only_if_another_node_may_do_better() {
 fn only_a_lasting_minority_turns_lookups_away() {
     for (reachable, turns_away) in [(&[2][..], true), (&[1, 2], false)] {
         let mut discovery = discovery(Health::Down);
-        assert!(discovery.turns_lookups_away(at(0)), "it is loading");
+        assert!(discovery.closes_on_failed_lookup(at(0)), "it is loading");
         discovery.observe(at(0), &seen(false, None, reachable));
-        assert!(!discovery.turns_lookups_away(at(0)));
-        assert_eq!(discovery.turns_lookups_away(at(1)), turns_away);
+        assert!(!discovery.closes_on_failed_lookup(at(0)));
+        assert_eq!(discovery.closes_on_failed_lookup(at(1)), turns_away);
     }
 }
 

@@ -1,45 +1,47 @@
-//! Keeps a pipeline from continuing behind a refused command.
+//! The *fence* keeps a pipeline from continuing after a refused command.
 //!
-//! The protocol does not mark the end of a pipeline. But everything that arrives before the refusal is delivered was sent
-//! without knowing of it. So the front end holds the replies back, and refuses further writes, until the client has been
-//! silent for a moment. A client that never pauses is disconnected instead.
+//! The protocol does not mark the end of a pipeline. But everything that arrives before the refusal is delivered was sent without knowing
+//! of it. So the front end holds the replies back, and refuses further writes, until the client has been silent for a moment. A client that
+//! never pauses is disconnected instead.
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
 use crate::refusals;
 
-/// The silence that ends a pipeline; longer than TCP's minimum retransmission timeout.
+/// A pipeline counts as ended after this long without input. It is longer than TCP's minimum retransmission timeout, so one lost packet
+/// does not end it.
 const PIPELINE_GAP: Duration = Duration::from_millis(250);
-/// The same after a command that arrived alone, whose client most likely waits for the reply.
+/// The shorter wait after a command that arrived alone, since its client is most likely waiting for the reply.
 const COMMAND_GAP: Duration = Duration::from_millis(10);
 /// Replies are held back for at most this long.
 const LIMIT: Duration = Duration::from_secs(3);
 
-/// One connection's fence.
+/// Tracks whether a connection is refusing the rest of a pipeline.
 #[derive(Default)]
 pub struct Fence(Option<Box<Raised>>);
 
 struct Raised {
     reply: Reply<'static>,
-    /// A full disk lasts, and reads must go on meanwhile: only writes that have already arrived are refused.
+    /// The fence was raised for a full disk. That condition lasts, and reads must continue meanwhile. So only the writes that have already
+    /// arrived are refused, without waiting for the client to fall silent.
     is_disk_full: bool,
     is_pipeline: bool,
     held_since: Option<Duration>,
 }
 
-/// What a front end does with its replies once it has run out of input.
+/// The action for a front end that has run out of input while it holds replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// Wait this long for more input. If none arrives, call [`Fence::lower`] and send them.
+    /// Wait this long for more input. If none arrives, call [`Fence::lower`] and send the replies.
     For(Duration),
     /// Wait this long for the rest of a command, then ask again.
     MidCommand(Duration),
-    /// Send them.
+    /// Send the replies.
     Release,
-    /// Send them and close the connection.
+    /// Send the replies and close the connection.
     Close,
 }
 
@@ -50,24 +52,24 @@ impl Fence {
         self.0.is_some()
     }
 
-    /// Refuses the rest of the pipeline with `reply`, unless that happens already.
+    /// Refuses the rest of the pipeline with `reply`, unless it is being refused already.
     pub fn raise(&mut self, reply: Reply<'static>) {
         self.set(reply, false, false);
     }
 
-    /// The connection is to be closed. Clients resend a pipeline that was cut short, so it must end first, and without
-    /// further effects.
+    /// Raises the fence before the connection is closed. Clients resend a pipeline that a close interrupts, so the rest of it must be
+    /// received and refused first, without any further effect.
     pub fn raise_to_close(&mut self) {
         self.set(refusals::CUT_OFF, false, true);
     }
 
-    /// A shard refused its part of a batch of `commands`.
+    /// Raises the fence after a shard has refused its part of a batch of `commands`.
     pub fn raise_for(&mut self, refusal: Refusal, commands: usize) {
         let reply = refusals::behind(refusal);
         self.set(reply, refusal == Refusal::DiskFull, commands > 1);
     }
 
-    /// A call in a batch of `commands` has exceeded a limit.
+    /// Raises the fence after a call in a batch of `commands` has exceeded a limit.
     pub(crate) fn raise_for_limit(&mut self, commands: usize) {
         self.set(refusals::BEHIND_TOO_LARGE, false, commands > 1);
     }
@@ -94,7 +96,7 @@ impl Fence {
         (is_write || !raised.is_disk_full).then(|| raised.reply.clone())
     }
 
-    /// `now` is monotonic, and the last input arrived `idle` ago.
+    /// Decides how long to hold the replies. `now` is monotonic, and the last input arrived `idle` ago.
     pub fn hold(&mut self, now: Duration, idle: Duration, mid_command: bool) -> Hold {
         let Some(raised) = &mut self.0 else {
             return Hold::Release;
@@ -116,7 +118,7 @@ impl Fence {
         }
     }
 
-    /// The pipeline has ended.
+    /// Accepts commands again, after the pipeline has ended.
     pub fn lower(&mut self) {
         self.0 = None;
     }

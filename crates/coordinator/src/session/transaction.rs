@@ -1,6 +1,6 @@
 //! The state of MULTI and WATCH.
 //!
-//! Data commands are queued in their log encoding ([`commands::transaction`]), each with the database that the SELECTs before
+//! Data commands are queued in their log encoding ([`engine::transaction`]), each with the database that the SELECTs before
 //! it chose; the shard runs all or none. The front end runs its own commands once the shard has answered, so a transaction that
 //! did not run leaves the connection unchanged.
 //!
@@ -9,16 +9,15 @@
 
 use std::borrow::Cow;
 
-use base::{Db, ShardId, SlotMap};
-use commands::messages::{Published, QUEUED};
-use commands::searching::SEARCH_HERE;
-use commands::transaction::Watched;
-use commands::{Command, Reply, Role, Spec};
+use base::Db;
+use engine::messages::{Published, QUEUED};
+use engine::searching::SEARCH_HERE;
+use engine::transaction::Watched;
+use engine::{Command, Reply, Role, Spec};
 
 use crate::acl::Access;
-use crate::format1;
+use crate::batch::{COMMAND_BYTES, size_bytes};
 use crate::refusals::text;
-use crate::round::{COMMAND_BYTES, size_bytes};
 use crate::searching::Prepared;
 
 const QUEUED_MAX: usize = 1 << 20;
@@ -34,15 +33,15 @@ const WATCHED_FULL: Reply<'static> =
 
 /// A queued command that the front end runs itself.
 pub struct LocalCall {
-    /// Its position among all queued commands.
+    /// The position among all queued commands.
     pub position: usize,
     /// The command or subcommand.
     pub spec: &'static Spec,
-    /// Its arguments, starting with the name.
+    /// The arguments, starting with the name.
     pub args: Vec<Vec<u8>>,
-    /// It is a message that goes into the log with the transaction, and has a place among the replies of the shard.
+    /// The call is a PUBLISH that is logged with the transaction, and has an entry among the shard's replies.
     pub(crate) is_logged: bool,
-    /// What a command of the query engine has done before `EXEC`.
+    /// For an `FT` command that was handled before `EXEC`: its reply, or the search as it is registered at the shards.
     pub prepared: Option<Prepared>,
 }
 
@@ -54,17 +53,16 @@ pub(crate) struct Transaction {
     call_bytes: usize,
     /// How many of the calls are [logged](LocalCall::is_logged).
     pub(crate) messages: usize,
-    /// A subscription begins after the commit, so the messages behind it must come later still.
+    /// The transaction has a SUBSCRIBE or PSUBSCRIBE. That takes effect after the commit, so a PUBLISH queued behind it must run after the
+    /// commit too, and is not logged with the transaction.
     subscribes: bool,
     /// The database at the end of the queue.
     pub(crate) db: Db,
-    /// `None` until a command names a key.
-    pub(crate) shard: Option<ShardId>,
     pub(crate) aborted: bool,
 }
 
 impl Transaction {
-    pub(crate) fn new(db: Db, watch: &Watch) -> Box<Transaction> {
+    pub(crate) fn new(db: Db) -> Box<Transaction> {
         Box::new(Transaction {
             commands: Vec::with_capacity(USUAL_BYTES),
             calls: Vec::new(),
@@ -73,7 +71,6 @@ impl Transaction {
             messages: 0,
             subscribes: false,
             db,
-            shard: watch.shard,
             aborted: false,
         })
     }
@@ -82,16 +79,10 @@ impl Transaction {
         &mut self,
         command: &'static Command,
         args: &[&[u8]],
-        confining: Option<&SlotMap>,
     ) -> Result<(), Reply<'static>> {
-        let shard = match confining {
-            Some(slots) => format1::shard_of_transaction(self.shard, command, args, slots)?,
-            None => self.shard,
-        };
         self.reserve(args)?;
-        self.shard = shard;
         if !self.aborted {
-            commands::log::encode(&mut self.commands, command.id, self.db, &args[1..]);
+            engine::log::encode(&mut self.commands, command.id, self.db, &args[1..]);
         }
         Ok(())
     }
@@ -125,7 +116,7 @@ impl Transaction {
 
     pub(crate) fn any(&self, test: impl Fn(&Spec, &[&[u8]]) -> bool) -> bool {
         let (mut queued, mut args) = (&self.commands[..], Vec::new());
-        while let Ok((command, _)) = commands::log::decode(&mut queued, &mut args) {
+        while let Ok((command, _)) = engine::log::decode(&mut queued, &mut args) {
             if command
                 .spec
                 .check(&args)
@@ -143,7 +134,7 @@ impl Transaction {
     /// Visits the keys of the data commands.
     pub(crate) fn for_each_key(&self, mut visit: impl FnMut(&[u8])) {
         let (mut queued, mut args) = (&self.commands[..], Vec::new());
-        while let Ok((command, _)) = commands::log::decode(&mut queued, &mut args) {
+        while let Ok((command, _)) = engine::log::decode(&mut queued, &mut args) {
             (command.spec.key_positions(&args)).for_each(|key| visit(args[key]));
             args.clear();
         }
@@ -168,14 +159,14 @@ impl Transaction {
         }
         let (mut queued, mut args) = (&self.commands[..], Vec::new());
         let mut guarded = Vec::with_capacity(queued.len());
-        while let Ok((command, db)) = commands::log::decode(&mut queued, &mut args) {
+        while let Ok((command, db)) = engine::log::decode(&mut queued, &mut args) {
             access.check(command.spec.check(&args)?, &args)?;
             match access.guard(command) {
                 Some((guard, permissions)) => {
                     let args = [&[permissions.as_slice()], &*args].concat();
-                    commands::log::encode(&mut guarded, guard.id, db, &args);
+                    engine::log::encode(&mut guarded, guard.id, db, &args);
                 }
-                None => commands::log::encode(&mut guarded, command.id, db, &args[1..]),
+                None => engine::log::encode(&mut guarded, command.id, db, &args[1..]),
             }
         }
         Ok(Cow::Owned(guarded))
@@ -191,25 +182,26 @@ impl Transaction {
         })
     }
 
-    /// Puts the logged messages and the searches in their places among these.
+    /// Inserts the logged Pub/Sub messages, and a placeholder command for each search, at their positions among the encoded `commands`.
+    /// `tag` tells the receiving nodes where to report their subscriber counts.
     pub(crate) fn with_places(&self, mut commands: &[u8], tag: &[u8]) -> Vec<u8> {
         let (mut all, mut position, mut args) = (Vec::new(), 0, Vec::new());
         for call in &self.calls {
             let start = commands;
             for _ in position..call.position {
-                commands::log::decode(&mut commands, &mut args).expect("it was encoded here");
+                engine::log::decode(&mut commands, &mut args).expect("it was encoded here");
             }
             all.extend_from_slice(&start[..start.len() - commands.len()]);
             position = call.position + 1;
             if call.is_logged {
                 let batch = call.message().alone();
-                commands::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
+                engine::log::encode(&mut all, QUEUED.id, Db::default(), &[tag, &batch]);
             } else if call.has_place() {
                 let id = match &call.prepared {
                     Some(Prepared::Waiting(waiting)) => waiting.id,
                     _ => 0,
                 };
-                commands::log::encode(
+                engine::log::encode(
                     &mut all,
                     SEARCH_HERE.id,
                     Db::default(),
@@ -223,14 +215,14 @@ impl Transaction {
 }
 
 impl LocalCall {
-    /// Whether the replies of the shard have one for it.
+    /// Whether the shard's replies include one for this call.
     pub fn has_place(&self) -> bool {
         self.is_logged || self.spec.role == Role::SearchIndex
     }
 
     /// The message of a call that [is logged](LocalCall::is_logged).
     fn message(&self) -> Published<'_> {
-        // A shard channel is declared like a key.
+        // SPUBLISH declares its channel like a key, which is what tells it from PUBLISH.
         Published::new(!self.spec.keys.is_empty(), &self.args[1], &self.args[2])
     }
 }
@@ -239,18 +231,16 @@ impl LocalCall {
 #[derive(Default)]
 pub(crate) struct Watch {
     pub(crate) keys: Watched,
-    shard: Option<ShardId>,
     pending: Vec<PendingWatch>,
-    /// The number and the size of their keys.
+    /// The number and the total size of the keys in `pending`.
     pending_size: (usize, usize),
 }
 
 /// A WATCH that waits for the versions of its keys.
 struct PendingWatch {
-    /// Among the commands of its batch.
+    /// The position among the commands of its batch.
     position: usize,
     db: Db,
-    shard: ShardId,
     keys: Vec<Vec<u8>>,
 }
 
@@ -261,38 +251,30 @@ impl Watch {
         !self.pending.is_empty()
     }
 
-    /// Returns the shard to ask for the versions.
-    pub(crate) fn check(
-        &self,
-        args: &[&[u8]],
-        confining: Option<&SlotMap>,
-    ) -> Result<ShardId, Reply<'static>> {
-        let shard = match confining {
-            Some(slots) => format1::shard_of_watch(self.shard, args, slots)?,
-            None => ShardId(0),
-        };
+    /// Checks a WATCH against the limits.
+    pub(crate) fn check(&self, args: &[&[u8]]) -> Result<(), Reply<'static>> {
         let (keys, (count, bytes)) = (&args[1..], self.pending_size);
         if self.keys.len() + count + keys.len() > WATCHED_MAX
             || self.keys.size_bytes() + bytes + size_bytes(keys) > WATCHED_BYTES_MAX
         {
             return Err(WATCHED_FULL);
         }
-        Ok(shard)
+        Ok(())
     }
 
-    /// A WATCH of these keys has that position in the batch.
-    pub(crate) fn begin(&mut self, position: usize, shard: ShardId, db: Db, keys: &[&[u8]]) {
+    /// Records a WATCH of these keys at this position in the batch.
+    pub(crate) fn begin(&mut self, position: usize, db: Db, keys: &[&[u8]]) {
         self.pending_size.0 += keys.len();
         self.pending_size.1 += size_bytes(keys);
         self.pending.push(PendingWatch {
             position,
             db,
-            shard,
             keys: keys.iter().map(|key| key.to_vec()).collect(),
         });
     }
 
-    /// Records the versions in the replies to a batch, and replaces them with the client's. If it `is_paused`, the others come later.
+    /// Takes the keys' versions from the batch's replies to the pending WATCH calls, and replaces each such reply with `OK` for the client.
+    /// If `is_paused` is set, the batch has more replies to come, so the WATCH calls without one stay pending.
     #[cold]
     pub(crate) fn add(&mut self, replies: &mut [Reply<'static>], is_paused: bool) {
         for mut pending in std::mem::take(&mut self.pending) {
@@ -302,13 +284,12 @@ impl Watch {
                 continue;
             };
             if self.keys.push(pending.db, &pending.keys, reply) {
-                self.shard = Some(pending.shard);
                 *reply = Reply::Ok;
             } else if !reply.is_error() {
                 *reply = text("ERR the shard did not return the versions of the keys");
             }
         }
-        // It is read only while a batch is filled.
+        // Reset this even if some calls stay pending: the size is only read while a batch is being built.
         self.pending_size = (0, 0);
     }
 }

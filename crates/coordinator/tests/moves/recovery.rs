@@ -1,10 +1,10 @@
 //! Shards fall back to each step of a move, and the tasks of a recovery follow.
 
 use base::SlotRange;
-use commands::cross::handover::numbers;
-use commands::cross::protocol::{COMMIT, RELEASE, commit_argument, ids_argument};
-use commands::reconcile::{SUSPEND, suspension};
 use coordinator::reconcile::{assign, survey};
+use engine::cross::handover::numbers;
+use engine::cross::protocol::{COMMIT, RELEASE, commit_argument, ids_argument};
+use engine::reconcile::{SUSPEND, suspension};
 use keyspace::SnapshotLoader;
 use node::{ResizeTask, ResizeWork};
 
@@ -36,8 +36,8 @@ fn node(cluster: &Cluster) -> Node<'_> {
     }
 }
 
-fn run(state: &mut ShardState, command: &'static commands::Command, argument: &[u8]) {
-    let meter = commands::Meter::default();
+fn run(state: &mut ShardState, command: &'static engine::Command, argument: &[u8]) {
+    let meter = engine::Meter::default();
     let context = WriteContext::new(base::Db::default(), NOW, 1, &meter);
     assert!(
         !apply(state, command, &[b"name", argument], context)
@@ -204,7 +204,7 @@ fn a_suspended_shard_takes_no_writes_and_no_slots() {
         &numbers([FENCE]),
     );
     for args in [[&b"incr"[..], b"k"], [b"function", b"flush"]] {
-        let command = commands::by_name(args[0]).unwrap();
+        let command = engine::by_name(args[0]).unwrap();
         assert!(cross::blocked(&cluster.shards.borrow()[0], command, &args).is_some());
     }
     let mut cut = coordinator::Cut::new(&node(&cluster), 1, Duration::ZERO);
@@ -246,11 +246,7 @@ fn shard_0_takes_back_a_copy_of_its_libraries_but_no_direct_change() {
         let mut all = cluster.shards.borrow_mut();
         match is_copy {
             true => all[0] = load(&before),
-            false => run(
-                &mut all[1],
-                commands::by_name(b"function").unwrap(),
-                b"flush",
-            ),
+            false => run(&mut all[1], engine::by_name(b"function").unwrap(), b"flush"),
         }
         drop(all);
         recover(&cluster, &[0], &SlotMap::default(), 2);

@@ -3,8 +3,8 @@
 use std::future::poll_fn;
 use std::task::Poll;
 
-use commands::cross::commit::SEAL;
-use commands::cross::protocol::{self, FORGET, LOCK, RELEASE};
+use engine::cross::commit::SEAL;
+use engine::cross::protocol::{self, FORGET, LOCK, RELEASE};
 use keyspace::{Claim, Mode, TransactionId};
 
 use super::*;
@@ -38,7 +38,7 @@ impl Cluster {
         self.requests.take().join(" ")
     }
 
-    fn step(&self, shard: u32, step: &commands::Command, argument: &[u8]) {
+    fn step(&self, shard: u32, step: &engine::Command, argument: &[u8]) {
         let args = [step.spec.name.as_bytes(), argument];
         let commands = Commands::at_once(step, base::Db::default(), &args);
         self.run(ShardId(shard), &commands);
@@ -239,11 +239,13 @@ fn a_read_outwaits_a_lock_if_the_disk_is_too_full_to_queue() {
 #[test]
 fn reads_begin_with_their_locks_for_a_while_after_a_slow_one_has_lost() {
     let mut cluster = Cluster::new();
-    cluster.format = Format::V2;
+    // The reads of this client join no batch.
+    let mut session = Session::new(&USERS);
+    session.no_touch = true;
     cluster.fault = Box::new(|cluster, _, name, _| {
         if name == "validate" && cluster.monotonic.get().is_zero() {
             cluster.monotonic.set(Duration::from_secs(1));
-            let set = commands::by_name(b"set").unwrap();
+            let set = engine::by_name(b"set").unwrap();
             let set = Commands::at_once(set, base::Db::default(), &[b"set", b"b", b"1"]);
             cluster.run(ShardId(0), &set);
         }
@@ -251,7 +253,7 @@ fn reads_begin_with_their_locks_for_a_while_after_a_slow_one_has_lost() {
     });
     for (seconds, locks_first) in [(0, false), (4, true), (6, false)] {
         cluster.monotonic.set(Duration::from_secs(seconds));
-        assert_eq!(cluster.send("mget a b"), ["Null 1"]);
+        assert_eq!(cluster.send_as(&mut session, "mget a b"), ["Null 1"]);
         let requests = cluster.requests();
         assert_eq!(requests.starts_with("lock"), locks_first, "{requests}");
     }
@@ -296,7 +298,7 @@ fn a_write_between_the_reads_of_two_shards_is_seen_whole_or_not_at_all() {
         cluster.fault = Box::new(move |cluster, shard, _, _| {
             if shard == ShardId(1) && is_armed.replace(false) {
                 for (shard, key) in [(0, b"b"), (1, b"a")] {
-                    let command = commands::by_name(write.as_bytes()).unwrap();
+                    let command = engine::by_name(write.as_bytes()).unwrap();
                     let args = [write.as_bytes(), key, b"2"];
                     cluster.run(
                         ShardId(shard),
@@ -333,8 +335,8 @@ fn no_key_is_locked_for_a_shard_that_is_known_to_be_silent() {
 #[test]
 fn an_arbiter_without_clients_notices_that_a_silent_shard_is_back() {
     let (mut cluster, mut mset) = (Cluster::new(), Vec::new());
-    let id = commands::by_name(b"mset").unwrap().id;
-    commands::log::encode(
+    let id = engine::by_name(b"mset").unwrap().id;
+    engine::log::encode(
         &mut mset,
         id,
         base::Db::default(),

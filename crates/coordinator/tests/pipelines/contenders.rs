@@ -3,13 +3,13 @@
 use std::pin::{Pin, pin};
 use std::task::{Context, Waker};
 
-use commands::cross::protocol::{self, LOCK, RELEASE};
+use engine::cross::protocol::{self, LOCK, RELEASE};
 use keyspace::{Claim, Mode, TransactionId};
 
 use super::*;
 
 type Worker = Pin<Box<dyn Future<Output = Vec<String>>>>;
-/// One that has its reply or has hung up is `None`.
+/// A client that has its reply or has disconnected is `None`.
 type Workers = Rc<RefCell<Vec<Option<Worker>>>>;
 
 fn numbers(range: std::ops::Range<usize>) -> String {
@@ -43,52 +43,46 @@ fn serve(cluster: &Rc<Cluster>, workers: &Workers, calls: &[&'static str]) -> Ve
 
 #[test]
 fn workers_share_a_transaction_and_keep_their_order() {
-    for (format, transactions) in [(Format::LATEST, 1), (Format::V2, 13)] {
-        let mut cluster = Cluster::new();
-        cluster.format = format;
-        cluster.send(&format!("rpush {{a}}high {}", numbers(0..30)));
-        cluster.send(&format!("rpush {{b}}low {}", numbers(30..80)));
-        cluster.requests.take();
-        let mut calls = vec!["blpop {a}high {b}low 0"; 100];
-        calls[1] = "brpop {b}low {a}high 0";
-        let cluster = Rc::new(cluster);
-        let replies = serve(&cluster, &Workers::default(), &calls);
-        let mut expected = Vec::from_iter((0..79).map(|job| match job {
-            ..30 => Some(format!("{{a}}high {job}")),
-            _ => Some(format!("{{b}}low {job}")),
-        }));
-        expected.insert(1, Some("{b}low 79".into()));
-        expected.resize(100, None);
-        assert_eq!(replies, expected);
-        assert_eq!(cluster.transactions.get(), transactions);
-        let requests = cluster.requests.take();
-        let steps = requests.iter().filter(|name| **name == "step").count();
-        assert!(format == Format::V2 || steps < 12, "{steps}");
-    }
+    let cluster = Cluster::new();
+    cluster.send(&format!("rpush {{a}}high {}", numbers(0..30)));
+    cluster.send(&format!("rpush {{b}}low {}", numbers(30..80)));
+    cluster.requests.take();
+    let mut calls = vec!["blpop {a}high {b}low 0"; 100];
+    calls[1] = "brpop {b}low {a}high 0";
+    let cluster = Rc::new(cluster);
+    let replies = serve(&cluster, &Workers::default(), &calls);
+    let mut expected = Vec::from_iter((0..79).map(|job| match job {
+        ..30 => Some(format!("{{a}}high {job}")),
+        _ => Some(format!("{{b}}low {job}")),
+    }));
+    expected.insert(1, Some("{b}low 79".into()));
+    expected.resize(100, None);
+    assert_eq!(replies, expected);
+    assert_eq!(cluster.transactions.get(), 1);
+    let requests = cluster.requests.take();
+    let steps = requests.iter().filter(|name| **name == "step").count();
+    assert!(steps < 12, "{steps}");
 }
 
 #[test]
 fn nothing_is_taken_for_a_worker_that_hangs_up_before_the_decision() {
-    for format in [Format::LATEST, Format::V2] {
-        for (moment, gone) in [("step", 0), ("step", 2), ("prepare", 0), ("prepare", 2)] {
-            let (mut cluster, workers) = (Cluster::new(), Workers::default());
-            cluster.format = format;
-            cluster.send("rpush {a}high 0;rpush {b}low 1 2");
-            let connections = Rc::clone(&workers);
-            cluster.fault = Box::new(move |_, _, name, _| {
-                if name == moment {
-                    connections.borrow_mut()[gone] = None;
-                }
-                None
-            });
-            let cluster = Rc::new(cluster);
-            let replies = serve(&cluster, &workers, &["blpop {a}high {b}low 0"; 3]);
-            let mut expected = vec![Some("{a}high 0".into()), Some("{b}low 1".into())];
-            expected.insert(gone, None);
-            assert_eq!(replies, expected, "{moment}");
-            assert_eq!(cluster.send("lrange {b}low 0 -1"), ["2"]);
-            assert!((cluster.shards.borrow().iter()).all(|it| it.locks.is_empty()));
-        }
+    for (moment, gone) in [("step", 0), ("step", 2), ("prepare", 0), ("prepare", 2)] {
+        let (mut cluster, workers) = (Cluster::new(), Workers::default());
+        cluster.send("rpush {a}high 0;rpush {b}low 1 2");
+        let connections = Rc::clone(&workers);
+        cluster.fault = Box::new(move |_, _, name, _| {
+            if name == moment {
+                connections.borrow_mut()[gone] = None;
+            }
+            None
+        });
+        let cluster = Rc::new(cluster);
+        let replies = serve(&cluster, &workers, &["blpop {a}high {b}low 0"; 3]);
+        let mut expected = vec![Some("{a}high 0".into()), Some("{b}low 1".into())];
+        expected.insert(gone, None);
+        assert_eq!(replies, expected, "{moment}");
+        assert_eq!(cluster.send("lrange {b}low 0 -1"), ["2"]);
+        assert!((cluster.shards.borrow().iter()).all(|it| it.locks.is_empty()));
     }
 }
 
@@ -108,7 +102,7 @@ fn a_refusal_reaches_all_who_have_waited_for_it() {
 
 #[test]
 fn a_shard_that_is_down_fails_only_the_workers_who_need_it() {
-    // It is down from the start, or from its first vote on.
+    // The shard is down from the start, or from its first vote on.
     for is_down in [true, false] {
         let (mut cluster, is_down) = (Cluster::new(), Cell::new(is_down));
         cluster.send("rpush {a}high 0 1 2");

@@ -1,10 +1,10 @@
 //! Data flow between shards costs requests and bytes in proportion to its size, and has the results that it has on one shard.
 
-use commands::watch::Question;
+use engine::watch::Question;
 
 use super::*;
 
-/// What the shards were sent.
+/// The traffic sent to the shards.
 #[derive(Clone, Copy, Debug, Default)]
 struct Traffic {
     requests: usize,
@@ -352,7 +352,7 @@ fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
     cluster.send("set {a}turn 0");
     meter(&mut cluster, move |cluster, _, name| {
         let write = |key: String, value: usize| {
-            let (set, value) = (commands::by_name(b"set").unwrap(), value.to_string());
+            let (set, value) = (engine::by_name(b"set").unwrap(), value.to_string());
             let args = [b"set", key.as_bytes(), value.as_bytes()];
             cluster.run(
                 ShardId(1),
@@ -370,7 +370,7 @@ fn a_long_script_finishes_although_its_keys_change_in_every_attempt() {
     assert_eq!(cluster.send(&eval(&script)), ["1"]);
 }
 
-/// The replies to SCRIPT KILL at some requests of a script that never ends, each after so many ms and perhaps with `FORCE`.
+/// The replies to SCRIPT KILL at some requests of a script that never ends, each after a delay in ms and perhaps with `FORCE`.
 fn kills(script: &str, at: &'static [(usize, u64, bool)]) -> Vec<String> {
     kills_with(script, at, false)
 }
@@ -433,7 +433,7 @@ fn a_long_script_renews_its_locks() {
     let (renewed_at, has_conflicted) = (Cell::new(None), Cell::new(false));
     meter(&mut cluster, move |cluster, _, name| match name {
         "prepare" if !has_conflicted.replace(true) => {
-            let incr = commands::by_name(b"incr").unwrap();
+            let incr = engine::by_name(b"incr").unwrap();
             let incr = Commands::at_once(incr, base::Db::default(), &[b"incr", b"{a}count"]);
             cluster.run(ShardId(1), &incr);
         }
@@ -459,7 +459,7 @@ fn only_a_long_script_keeps_its_locks_for_a_late_vote_and_only_if_that_shard_has
     for (size, is_led, waits) in [(100, true, false), (500, true, true), (500, false, false)] {
         let (mut cluster, [setup, calls, _]) = (Cluster::new(), chase(size));
         cluster.send(&setup);
-        // When it first asked for votes, and when it released its locks.
+        // When the transaction first asked for votes, and when it released its locks.
         let times = Rc::new(RefCell::new(Vec::new()));
         let seen = Rc::clone(&times);
         meter(&mut cluster, move |cluster, _, name| {
@@ -486,19 +486,6 @@ fn only_a_long_script_keeps_its_locks_for_a_late_vote_and_only_if_that_shard_has
             "{size}: {locked:?}"
         );
     }
-}
-
-#[test]
-fn in_format_2_steps_stand_alone_and_are_limited() {
-    let mut cluster = Cluster::new();
-    cluster.format = Format::V2;
-    meter(&mut cluster, |cluster, _, _| {
-        assert!((cluster.shards.borrow().iter()).all(|it| it.speculations.size_bytes() == 0));
-    });
-    let script = format!("{KEY} for at=1,5000 do redis.call('incr',key(at%2)) end");
-    assert_eq!(cluster.send(&(eval(&script) + "dbsize")), ["ERR", "0"]);
-    assert!((cluster.last_error.take()).contains("changes between shards more than 4096 times"));
-    assert_eq!(count(&cluster, "step"), 4096);
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! What the tests of whole requests share.
+//! Helpers for the tests of whole requests.
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use coordinator::{Batcher, Host};
+use coordinator::{Batcher, TransactionHost};
 
 /// Runs a connection's future beside the host's batcher. The shards must answer at once.
-pub(crate) fn finish<T>(host: &impl Host, future: impl Future<Output = T>) -> T {
+pub(crate) fn finish<T>(host: &impl TransactionHost, future: impl Future<Output = T>) -> T {
     let (mut future, mut batcher) = (pin!(future), pin!(Batcher::run(host)));
     let context = &mut Context::from_waker(Waker::noop());
     for _ in 0..10_000 {

@@ -1,7 +1,7 @@
 //! Where replies may differ, and why: all that a run overlooks stands here, or is not called at all ([`is_comparable`]).
 
 use base::Format;
-use commands::{Flags, Spec};
+use engine::{Flags, Spec};
 use golden::Value;
 
 use super::steps::{Call, Thresholds};
@@ -162,7 +162,7 @@ pub(crate) fn is_comparable(format: Format, spec: &Spec) -> bool {
         // Only Valkey has it.
         "delifeq",
     ];
-    let command = commands::by_name(spec.name.as_bytes()).unwrap();
+    let command = engine::by_name(spec.name.as_bytes()).unwrap();
     let is_on_data = GROUPS.contains(&spec.group) || spec.name == "swapdb";
     command.format() <= format && is_on_data && !LEFT_OUT.contains(&spec.name)
 }
@@ -170,7 +170,7 @@ pub(crate) fn is_comparable(format: Format, spec: &Spec) -> bool {
 /// Whether a command would have the client wait.
 pub(crate) fn waits(call: &Call) -> bool {
     let name = call[0].to_ascii_uppercase();
-    let command = commands::by_name(&name);
+    let command = engine::by_name(&name);
     command.is_some_and(|command| command.spec.flags.contains(Flags::BLOCKING))
         && (!name.starts_with(b"XREAD")
             || call.iter().any(|arg| arg.eq_ignore_ascii_case(b"BLOCK")))
@@ -288,7 +288,7 @@ fn sorts_nothing(args: &[Vec<u8>]) -> bool {
 
 /// Whether a command has no order of its own to answer in.
 fn is_unordered(name: &[u8]) -> bool {
-    let tips = commands::by_name(name).map_or(&[][..], |command| command.spec.tips);
+    let tips = engine::by_name(name).map_or(&[][..], |command| command.spec.tips);
     tips.contains(&"nondeterministic_output_order") || name.ends_with(b"SCAN") || name == b"SPOP"
 }
 
@@ -401,7 +401,7 @@ fn alike_in_7(call: &Call, ours: &Value, redis: &Value) -> bool {
         return matches!(redis, Value::Error(_));
     }
     let print: fn(f64) -> String =
-        match commands::by_name(&called(call)[0]).map(|command| command.spec.group) {
+        match engine::by_name(&called(call)[0]).map(|command| command.spec.group) {
             Some("sorted-set") => |score| format!("{score:.16e}"),
             Some("geo") => |coordinate| format!("{coordinate:.17}"),
             _ => return false,

@@ -143,7 +143,7 @@ fn call(format: Format, source: &mut RandomCalls) -> Option<Call> {
 /// Whether a transaction takes a call, rather than being refused as a whole, and nothing has to be done right before it.
 pub(super) fn may_queue(call: &Call) -> bool {
     let args: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
-    let command = commands::by_name(args[0]);
+    let command = engine::by_name(args[0]);
     command.is_some_and(|command| {
         let alone = ["dbsize", "sort", "sort_ro"].contains(&command.spec.name);
         !alone && command.spec.check(&args).is_ok()

@@ -81,6 +81,7 @@ impl Writer<'_> {
             Seen::Array(array) => put(array.precision() as usize, array.len(), &[]),
             Seen::Object(object) => put(OBJECT, object.len(), &[]),
             Seen::Text(text) => put(TEXT, text.len(), text.as_bytes()),
+            Seen::Long(string) => put(TEXT, string.text.len(), string.text.as_bytes()),
             Seen::Float(number, _) => {
                 let precision = view.precision();
                 let bits = precision.encode(number).to_le_bytes();

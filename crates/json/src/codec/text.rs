@@ -7,17 +7,32 @@ use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use super::builder::{Builder, Built, Parsed};
 use crate::document::{FLAT_BYTES, Kind, SLOT_BYTES, View};
 use crate::limits::Error;
-use crate::number::Number;
+use crate::number::{Number, Numbers};
 use crate::precision::Precision;
-use crate::text::{string_end, unescape, value_end};
+use crate::text::{NumberTexts, string_end, unescape, value_end};
 
 /// Reads a client's text. With a precision, the numbers with which an array starts are rounded to it, and an array of numbers is typed.
 ///
-/// Errors and floats are those of `serde_json`, as in Redis: the last bit of a float with many digits may be rounded wrongly.
+/// Errors are those of `serde_json`, as in Redis.
 pub fn read(text: &str, precision: Option<Precision>, limit_bytes: usize) -> Result<Parsed, Error> {
+    read_with(Numbers::Exact, text, precision, limit_bytes)
+}
+
+/// The same as [`read`], with a choice of rounding.
+///
+/// [`Numbers::Rounded`] takes the floats of `serde_json`. So no crate may turn on its feature `float_roundtrip`, and an exact float is
+/// parsed again from its text.
+pub fn read_with(
+    numbers: Numbers,
+    text: &str,
+    precision: Option<Precision>,
+    limit_bytes: usize,
+) -> Result<Parsed, Error> {
     let mut reader = Reader {
         builder: Builder::new(limit_bytes),
         precision,
+        numbers: (numbers == Numbers::Exact).then_some(NumberTexts(text)),
+        integers: 0,
         failure: None,
     };
     let mut input = serde_json::Deserializer::from_str(text);
@@ -32,21 +47,25 @@ pub fn read(text: &str, precision: Option<Precision>, limit_bytes: usize) -> Res
     }
 }
 
-struct Reader {
+struct Reader<'t> {
     builder: Builder,
     precision: Option<Precision>,
+    /// Those after the last float, if floats are exact.
+    numbers: Option<NumberTexts<'t>>,
+    /// How many of them were visited as integers.
+    integers: usize,
     /// The error of the builder, which serde cannot carry.
     failure: Option<Error>,
 }
 
-impl Reader {
+impl Reader<'_> {
     #[cold]
     fn fail<E: de::Error>(&mut self, error: Error) -> E {
         E::custom(self.failure.insert(error))
     }
 }
 
-impl<'de> DeserializeSeed<'de> for &mut Reader {
+impl<'de> DeserializeSeed<'de> for &mut Reader<'_> {
     type Value = Built;
 
     #[inline]
@@ -55,7 +74,7 @@ impl<'de> DeserializeSeed<'de> for &mut Reader {
     }
 }
 
-impl<'de> Visitor<'de> for &mut Reader {
+impl<'de> Visitor<'de> for &mut Reader<'_> {
     type Value = Built;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -71,14 +90,20 @@ impl<'de> Visitor<'de> for &mut Reader {
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<Built, E> {
+        self.integers += 1;
         Built::number(Number::Integer(number)).map_err(E::custom)
     }
 
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<Built, E> {
+        self.integers += 1;
         Built::number(Number::unsigned(number)).map_err(E::custom)
     }
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<Built, E> {
+        let passed = std::mem::take(&mut self.integers);
+        let text = self.numbers.as_mut().and_then(|it| it.nth(passed));
+        // Otherwise a syntax error follows, as in `1.5-`.
+        let number = text.and_then(|it| it.parse().ok()).unwrap_or(number);
         Built::number(Number::Float(number)).map_err(E::custom)
     }
 
@@ -99,8 +124,8 @@ impl<'de> Visitor<'de> for &mut Reader {
                 Some((precision, number)) => {
                     let refusal =
                         || de::Error::custom(format_args!("value out of range for {precision:?}"));
-                    value =
-                        self.visit_f64(precision.round(number.to_f64()).ok_or_else(refusal)?)?;
+                    let rounded = precision.round(number.to_f64()).ok_or_else(refusal)?;
+                    value = Built::number(Number::Float(rounded)).map_err(de::Error::custom)?;
                 }
                 None => rounding = None,
             }
@@ -134,7 +159,7 @@ pub fn expected_bytes(text: &[u8]) -> usize {
     text.len() + SLOT_BYTES * (2 + if text.len() > FLAT_BYTES { commas() } else { 0 })
 }
 
-/// Whether [`read`] gets all floats of a value back from its text.
+/// Whether Redis gets all floats of a value back from its text.
 pub fn keeps_floats(view: View<'_>) -> bool {
     match view.number() {
         Some(number @ Number::Float(float)) => {

@@ -212,6 +212,7 @@ pub(super) enum Elements<'a> {
 impl<'a> Iterator for Elements<'a> {
     type Item = View<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<View<'a>> {
         match self {
             Elements::Nodes(nodes) => nodes.next().map(Node::view),

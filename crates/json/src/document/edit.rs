@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Array, FLAT_BYTES, Form, Kind, Name, Node, Object, View};
+use super::{Array, FLAT_BYTES, Form, Kind, LongString, Name, Node, Object, View};
 use crate::limits::{Error, Work};
 use crate::text::Spans;
 
@@ -103,10 +103,13 @@ impl Node {
     pub fn remove(&mut self, step: &Step) {
         match step {
             Step::Element(at) => self.splice(*at..at + 1, &[]),
-            Step::Member(name) => {
-                self.object_mut().remove(&name.0);
-                self.normalize();
-            }
+            Step::Member(name) => match &mut self.0 {
+                Form::Text(text) => *text = without_member(text, name).into(),
+                _ => {
+                    self.object_mut().remove(&name.0);
+                    self.normalize();
+                }
+            },
         }
     }
 
@@ -137,10 +140,14 @@ impl Node {
         self.normalize();
     }
 
-    /// The concatenation of two strings.
-    pub fn concat(first: View<'_>, second: View<'_>) -> Node {
-        let (first, second) = (first.to_text(), second.to_text());
-        Node::from_text(&[&first[..first.len() - 1], &second[1..]].concat())
+    /// Appends a string to a string. Unless a long one is shared, the amortized time is that of copying the suffix.
+    pub fn append(&mut self, suffix: View<'_>) {
+        let suffix = suffix.to_text();
+        if let Form::Long(string) = &mut self.0 {
+            return LongString::append(string, &suffix);
+        }
+        let text = self.view().to_text();
+        *self = Node::from_text(&[&text[..text.len() - 1], &suffix[1..]].concat());
     }
 
     /// Applies a merge patch (RFC 7396). When the work runs out, a part of it has been applied.
@@ -168,5 +175,25 @@ impl Node {
         });
         self.normalize();
         result
+    }
+}
+
+/// The text of an object without a member. As in [`Object::remove`], the last member takes its place.
+fn without_member(text: &str, name: &Name) -> String {
+    // These ranges have the name and the value.
+    let (mut found, mut last) = (None, 0..0);
+    for (escaped, value) in Spans::new(text) {
+        last = last.end + 1..value.end;
+        if escaped == name.0 {
+            found = Some(last.clone());
+        }
+    }
+    match found {
+        None => text.to_owned(),
+        Some(found) if found == last => [&text[..(last.start - 1).max(1)], "}"].concat(),
+        Some(found) => {
+            let between = &text[found.end..last.start - 1];
+            [&text[..found.start], &text[last], between, "}"].concat()
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 use base::defrag::{Defrag, Walk};
 use smol_str::SmolStr;
 
-use super::{Child, Node, Size};
+use super::{Child, Node, Size, View};
 use crate::text;
 use crate::vector::{Item, Iter, Vector};
 
@@ -158,14 +158,25 @@ impl Object {
         self.find(escaped).1.map(|(_, member)| &member.value)
     }
 
+    /// The position and the value of a member.
+    pub(super) fn locate(&self, escaped: &str) -> Option<(usize, View<'_>)> {
+        let (position, member) = self.find(escaped).1?;
+        Some((position, member.value.view()))
+    }
+
+    /// Changes the member at a position, which must exist.
+    pub(super) fn update_at(&mut self, position: usize, change: impl FnOnce(&mut Node)) {
+        self.members.update(position, |member| {
+            let others = self.sum.minus(member.value.size());
+            change(&mut member.value);
+            self.sum = others.plus(member.value.size());
+        });
+    }
+
     /// Changes a member. A missing one starts as `null`.
     pub(super) fn update(&mut self, name: &Name, change: impl FnOnce(&mut Node)) {
         match self.find(&name.0) {
-            (_, Some((position, _))) => self.members.update(position, |member| {
-                let others = self.sum.minus(member.value.size());
-                change(&mut member.value);
-                self.sum = others.plus(member.value.size());
-            }),
+            (_, Some((position, _))) => self.update_at(position, change),
             (slot, None) => {
                 let mut member = Member {
                     name: name.clone(),

@@ -121,6 +121,7 @@ impl<'s> Printer<'s> {
             {
                 self.push(text)
             }
+            (Seen::Long(string), _) => self.push(&string.text),
             (Seen::Float(number, _), _) => self.push(ryu::Buffer::new().format_finite(number)),
             (_, kind) => self.container(kind, view.children(), |printer, child| {
                 if kind == Kind::Object {
@@ -143,6 +144,7 @@ impl<'a> View<'a> {
     pub fn as_text(self) -> Option<&'a str> {
         match self.0 {
             Seen::Text(text) => Some(text),
+            Seen::Long(string) => Some(&string.text),
             _ => None,
         }
     }

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::array::Elements;
-use super::{Array, FLAT_BYTES, Form, Member, Node, Object, Size, Step};
+use super::{Array, FLAT_BYTES, Form, LongString, Member, Node, Object, Size, Step};
 use crate::limits::{Error, Work};
 use crate::number::Number;
 use crate::precision::Precision;
@@ -18,6 +18,7 @@ pub struct View<'a>(pub(crate) Seen<'a>);
 #[derive(Clone, Copy)]
 pub(crate) enum Seen<'a> {
     Text(&'a str),
+    Long(&'a Arc<LongString>),
     /// With the precision of its array, if that is packed.
     Float(f64, Option<Precision>),
     Array(&'a Arc<Array>),
@@ -64,6 +65,7 @@ impl<'a> View<'a> {
                 b'{' => Kind::Object,
                 _ => Kind::Number,
             },
+            Seen::Long(_) => Kind::String,
             Seen::Float(..) => Kind::Number,
             Seen::Array(_) => Kind::Array,
             Seen::Object(_) => Kind::Object,
@@ -86,8 +88,15 @@ impl<'a> View<'a> {
 
     /// Its value if it is a string.
     pub fn string(self) -> Option<Cow<'a, str>> {
+        let escaped = self.as_text()?.strip_prefix('"')?.strip_suffix('"')?;
+        Some(text::unescape(escaped))
+    }
+
+    /// The length of [`View::string`]. It does not read a long string.
+    pub fn string_len(self) -> Option<usize> {
         match self.0 {
-            Seen::Text(text) => Some(text::unescape(text.strip_prefix('"')?.strip_suffix('"')?)),
+            Seen::Long(string) => Some(string.len),
+            Seen::Text(text) if self.kind() == Kind::String => Some(text::string_len(text)),
             _ => None,
         }
     }
@@ -125,7 +134,7 @@ impl<'a> View<'a> {
             _ => 0,
         };
         match (self.0, self.size()) {
-            (Seen::Text(_), _) if self.kind() == Kind::String => 1,
+            _ if self.kind() == Kind::String => 1,
             (Seen::Text(text), _) => 1 + text.bytes().map(after).sum::<usize>(),
             (_, size) => size.text_bytes.min(size.nodes * FLAT_BYTES),
         }
@@ -160,6 +169,7 @@ impl<'a> View<'a> {
     }
 
     /// The same from a position on.
+    #[inline]
     pub fn children_from(self, at: usize) -> impl Iterator<Item = Child<'a>> {
         match self.0 {
             Seen::Text(text) => {
@@ -167,7 +177,7 @@ impl<'a> View<'a> {
                 spans.by_ref().take(at).for_each(drop);
                 Children::Text(text, spans)
             }
-            Seen::Float(..) => Children::Text("", Spans::new("")),
+            Seen::Long(_) | Seen::Float(..) => Children::Text("", Spans::new("")),
             Seen::Array(array) => Children::Array(array.iter_from(at)),
             Seen::Object(object) => Children::Object(object.iter_from(at)),
         }
@@ -190,10 +200,11 @@ impl<'a> View<'a> {
         })
     }
 
-    /// An owned value. It copies text, and shares a tree.
+    /// An owned value. It copies text, and shares a tree or a long string.
     pub fn to_node(self) -> Node {
         match self.0 {
             Seen::Text(text) => Node::from_text(text),
+            Seen::Long(string) => Node(Form::Long(string.clone())),
             Seen::Float(number, _) => Number::Float(number).into(),
             Seen::Array(array) => Node(Form::Array(array.clone())),
             Seen::Object(object) => Node(Form::Object(object.clone())),
@@ -205,6 +216,7 @@ impl<'a> View<'a> {
     pub fn size(self) -> Size {
         match self.0 {
             Seen::Text(text) => Size::of_text(text),
+            Seen::Long(string) => Size::of_text(&string.text),
             Seen::Float(..) => self.to_node().size(),
             Seen::Array(array) => array.size(),
             Seen::Object(object) => object.size(),
@@ -215,7 +227,8 @@ impl<'a> View<'a> {
     #[inline]
     pub fn scan_steps(self) -> usize {
         match self.0 {
-            Seen::Text(text) => Work::VISIT + text.len() / 4,
+            Seen::Text(text) => text_steps(text.len()),
+            Seen::Long(string) => text_steps(string.text.len()),
             Seen::Float(..) => Work::VISIT,
             Seen::Array(_) | Seen::Object(_) => 4 * Work::VISIT,
         }
@@ -226,7 +239,11 @@ impl<'a> View<'a> {
         work.spend(self.scan_steps().min(other.scan_steps()))?;
         match self.kind() {
             kind if kind != other.kind() => Ok(false),
-            Kind::Number => Ok(self.number() == other.number()),
+            // A number has one canonical text, except that the two zeros among the floats are equal.
+            Kind::Number => Ok(match (self.0, other.0) {
+                (Seen::Text(one), Seen::Text(other)) if !one.ends_with("0.0") => one == other,
+                _ => self.number() == other.number(),
+            }),
             kind @ (Kind::Array | Kind::Object) => {
                 work.spend(self.scan_steps() + other.scan_steps())?;
                 if self.len() != other.len() {
@@ -250,6 +267,12 @@ impl<'a> View<'a> {
     }
 }
 
+/// The steps for scanning a text.
+#[inline]
+pub(super) fn text_steps(text_bytes: usize) -> usize {
+    Work::VISIT + text_bytes / 4
+}
+
 enum Children<'a> {
     Text(&'a str, Spans<'a>),
     Array(Elements<'a>),
@@ -259,6 +282,7 @@ enum Children<'a> {
 impl<'a> Iterator for Children<'a> {
     type Item = Child<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Child<'a>> {
         let (escaped, value) = match self {
             Children::Text(text, spans) => spans

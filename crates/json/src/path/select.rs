@@ -236,7 +236,7 @@ fn compare(
         Kind::Number => left
             .number()
             .zip(right.number())
-            .and_then(|(left, right)| left.compare(right)),
+            .and_then(|(left, right)| left.compare(right, work.numbers)),
         Kind::String => Some(left.string().cmp(&right.string())),
         Kind::Array | Kind::Object => None,
     };

@@ -1,6 +1,7 @@
-//! The locks of batches: hashes of keys in one flat table, which cost no allocation per key.
+//! The key locks of batches, which are transactions that carry the requests of many clients. Such a lock, a *mark*, stores only a hash
+//! of the key. All marks are in one flat table, so locking a key needs no allocation.
 //!
-//! Two keys with the same hash conflict although they need not. That is the same on every replica, and only makes one of them wait.
+//! Two keys with the same hash conflict falsely. Every replica sees the same conflict, and it only makes one batch wait.
 
 use base::Slot;
 use hashbrown::HashTable;
@@ -20,12 +21,12 @@ impl KeyMark {
         KeyMark(hash << KeyMark::HASH_SHIFT | low)
     }
 
-    /// The slot of its key.
+    /// The slot of the locked key.
     pub fn slot(self) -> Slot {
         Slot::new((self.0 >> 1) as u16 % Slot::COUNT as u16)
     }
 
-    /// How its key is locked.
+    /// The lock mode.
     pub fn mode(self) -> Mode {
         match self.0 & 1 {
             0 => Mode::Shared,
@@ -33,7 +34,7 @@ impl KeyMark {
         }
     }
 
-    /// Equal for all locks of its key.
+    /// The key's hash, which is equal for all locks on that key.
     pub fn hash(self) -> u64 {
         self.0 >> KeyMark::HASH_SHIFT
     }
@@ -47,20 +48,20 @@ impl KeyMark {
         self.hash() == other.hash()
     }
 
-    /// The table uses the highest and the lowest bits.
+    /// Spreads the hash over all 64 bits, because the table uses the highest and the lowest bits.
     fn spread(self) -> u64 {
         self.hash().wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
 }
 
-/// An index of the marks of all holders, each with its holder's position.
+/// An index of the marks of all transactions. Each is stored with its transaction's position in the lock queue.
 #[derive(Debug, Default)]
 pub(super) struct Marks {
     pub(super) seed: u64,
     table: HashTable<(KeyMark, u64)>,
 }
 
-/// An index follows from the holders.
+/// The index is derived from the holders, so comparisons ignore it.
 impl PartialEq for Marks {
     fn eq(&self, _: &Marks) -> bool {
         true
@@ -70,7 +71,7 @@ impl PartialEq for Marks {
 impl Eq for Marks {}
 
 impl Marks {
-    /// An empty table keeps the memory for so many.
+    /// An empty table keeps capacity for this many marks.
     const KEPT: usize = 8192;
 
     #[inline]
@@ -82,13 +83,13 @@ impl Marks {
     /// The positions of the holders that conflict with a lock of that key.
     #[inline]
     pub(super) fn conflicting(&self, key: &[u8], mode: Mode) -> impl Iterator<Item = u64> {
-        // The slot takes longer to compute, and no part in the comparison.
+        // Pass slot 0: conflicts depend only on the hash and the mode, and the real slot is expensive to compute.
         let mark = || KeyMark::new(Hasher { seed: self.seed }.hash(key), Slot::new(0), mode);
         let mark = (!self.table.is_empty()).then(mark);
         mark.into_iter().flat_map(|mark| self.against(mark))
     }
 
-    /// The same for a mark.
+    /// The positions of the holders that conflict with `mark`.
     #[inline]
     pub(super) fn against(&self, mark: KeyMark) -> impl Iterator<Item = u64> {
         let like = self.table.iter_hash(mark.spread());

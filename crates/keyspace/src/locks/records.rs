@@ -1,27 +1,29 @@
-//! How locks and decisions stand in a snapshot.
+//! The snapshot encoding of locks and decisions.
 
 use base::{ShardId, Timestamp, varint};
 
+use super::marks::KeyMark;
 use super::{
-    Claim, Decision, Holder, KeyMark, Locks, RESERVED_BYTES_MAX, ShardLimit, TransactionId, Vote,
-    number, shard,
+    Claim, Decision, Holder, Locks, RESERVED_BYTES_MAX, ShardLimit, TransactionId, Vote, number,
+    shard,
 };
 
-/// The flags of a [`Vote`]. The second needs format 4.
+/// The flags of an encoded [`Vote`]. `WAS_SET_BACK` means that `set_back_from` follows, and exists from format 4 on.
 const IS_SEALED: u8 = 1;
 const WAS_SET_BACK: u8 = 2;
 
 impl Locks {
-    /// The state in records for a snapshot or digest; none if it was never used. All numbers are varints.
+    /// Encodes the state as records for a snapshot or digest; empty if locks were never used. All numbers are varints.
     ///
     /// | first byte | then |
     /// | --- | --- |
     /// | 0 | the epoch |
     /// | 1 | a holder: id, `since`, timeout, renewals, reserved bytes, claim, staged commands |
-    /// | 2 | decisions to the end: id, time, the number of shards, the shards |
+    /// | 2 | all decisions without votes, each as: id, time, the number of shards, the shards |
     /// | 8 | the limit: number, shards |
-    /// | 9 | a holder with a vote: the number of shards, the shards, flags, `set_back_from` if flagged, the units behind their length, the number of marks, the marks; then as 1 |
-    /// | 10 | a decision after a vote: as one of 2, then the bounds of the skipped ranges |
+    /// | 9 | a holder with a vote: the number of shards, the shards, flags, `set_back_from` if flagged, the length-prefixed units, the
+    /// number of marks, the marks; then the fields of record 1 |
+    /// | 10 | one decision by votes: the fields of a decision in record 2, then the bounds of the skipped ranges |
     /// | 11 | the number of swept decisions |
     pub(crate) fn records(&self) -> Vec<Vec<u8>> {
         let mut records = Vec::new();
@@ -76,7 +78,7 @@ impl Locks {
         records
     }
 
-    /// Adds one of the [`Locks::records`]; `None` if it is malformed.
+    /// Loads one record of [`Locks::records`]; `None` if it is malformed.
     pub(crate) fn load(&mut self, mut record: &[u8]) -> Option<()> {
         let bytes = &mut record;
         match bytes.split_off_first()? {

@@ -1,63 +1,45 @@
-//! How much of the data can spill, and how much has. The rest is *pinned*: keys, stubs, small values and large tables.
+//! The sizes of the data that can spill to disk and that has spilled. The rest is *pinned* in memory: keys, stubs, small values and large
+//! tables.
 //!
 //! The sums are kept with tiering off too, because any replica may have to apply an entry with a [`TierBudget`](crate::TierBudget).
 
 use std::ops::{Add, Sub};
 
-use crate::memory::size_class;
-use crate::tables::entry::{Entry, Item};
+use crate::allocation::size_class;
+use crate::entry::{Entry, Item};
 
-/// Budgets take smaller values to be pinned, whatever a store does. Part of format 4, like the next one.
+/// Budgets treat smaller values as pinned, even if a replica is configured to spill them. Like `STUB_BYTES`, this is part of format 4:
+/// all replicas must use the same number.
 pub const SPILL_MIN_BYTES: usize = 256;
-/// What stays in memory of a value that spills whole.
+/// The memory that remains of a value that spills as a whole.
 const STUB_BYTES: usize = 48;
 
-/// Sums over the values that can spill. Only the first is equal on all replicas.
+/// Totals over the values that can spill. Only `spillable` is equal on all replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TierSizes {
-    /// Their part of [`Keyspace::data_bytes`](crate::Keyspace::data_bytes).
+    /// The values' contribution to [`Keyspace::data_bytes`](crate::Keyspace::data_bytes).
     pub spillable: usize,
-    /// The memory that spilling would still free, apart from loaded copies.
+    /// The memory that spilling the values which are still in memory would free. Excludes the cached copies of values that are on disk.
     pub hot: usize,
-    /// The memory that it has freed.
+    /// The memory that spilling has freed.
     pub saved: usize,
-    /// The size of those values on disk.
+    /// The size of the spilled values on disk.
     pub cold: usize,
 }
 
-/// The bytes that count as [hot](TierSizes::hot), but that a whole pass of spills has left, such as the ends of busy lists.
-/// They are pinned until they do spill, so that nothing waits for them.
-#[derive(Default)]
-pub(crate) struct Stuck {
-    pub(super) bytes: usize,
-    /// The least hot bytes since the pass began, while it has found nothing.
-    least: Option<usize>,
-}
-
-impl Stuck {
-    /// Takes the result of a plan.
-    pub(crate) fn note(&mut self, hot: usize, has_found: bool, ends_pass: bool) {
-        self.bytes = self.bytes.min(hot);
-        self.least = self.least.filter(|_| !has_found).map(|it| it.min(hot));
-        if ends_pass {
-            self.bytes = self.least.replace(hot).unwrap_or(self.bytes);
-        }
-    }
-}
-
-/// The size of the data to which a limit applies.
+/// How the data is measured against a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Measure {
-    /// Its memory if nothing spills.
+    /// The memory used if nothing spills.
     Whole,
-    /// Its memory if everything spills that can.
+    /// The memory used if every spillable value spills.
     Pinned,
-    /// Its memory and its cold values, as they are.
+    /// The current memory plus the values on disk.
     Stored,
 }
 
 impl Measure {
-    /// The size of data that takes `memory_bytes` now.
+    /// Measures data that currently uses `memory_bytes`.
     pub fn of(self, memory_bytes: usize, sizes: TierSizes) -> usize {
         match self {
             Measure::Whole => memory_bytes + sizes.saved,
@@ -73,7 +55,7 @@ impl Measure {
 }
 
 impl TierSizes {
-    /// Those of an entry with that [`Entry::data_bytes`]; `None` if all of it is pinned.
+    /// The sizes of an entry with the given [`Entry::data_bytes`]; `None` if the entry is fully pinned.
     #[inline(always)]
     pub(crate) fn of(entry: Entry<'_>, data_bytes: usize) -> Option<TierSizes> {
         match data_bytes < SPILL_MIN_BYTES {
@@ -139,27 +121,5 @@ impl Sub for TierSizes {
     #[inline]
     fn sub(self, other: TierSizes) -> TierSizes {
         self.combine(other, usize::sub)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_what_outlasts_a_fruitless_pass_is_stuck() {
-        let mut stuck = Stuck::default();
-        let plans = [
-            (50, false, true),
-            (50, true, false),
-            (30, false, true),
-            (90, false, true),
-            (10, true, false),
-        ];
-        let bytes = plans.map(|(hot, has_found, ends_pass)| {
-            stuck.note(hot, has_found, ends_pass);
-            stuck.bytes
-        });
-        assert_eq!(bytes, [0, 0, 0, 30, 10]);
     }
 }

@@ -87,7 +87,7 @@ fn snapshots_that_run_during_a_move_keep_the_state_before_it() {
     }
     let push = |list: &mut crate::ListMut<'_>| list.push(End::Tail, &[&[0; 100][..]; 500]);
     source
-        .change_list(db(), b"list", Absent::Make, push)
+        .change_list(db(), b"list", Absent::Create, push)
         .unwrap();
     target.staging.stage(1, 0, b"of an abandoned attempt");
     source.begin_snapshot();
@@ -131,7 +131,7 @@ fn watch_sees_changes_across_a_move_and_nothing_else() {
     let unchanged = [0, 1, 2, 3, 4, 5].map(|at| target.is_at(db(), keys[at], versions[at]));
     assert_eq!(unchanged, [true, true, false, false, false, false]);
 
-    // Only the shard that saw a key come and go knows of it.
+    // Only the shard on which a key was created and removed has a record of it.
     move_slots(&mut target, &mut source, SlotRange::ALL);
     let source = restored(&mut source);
     assert!(source.slots.is_whole() && source.is_at(db(), keys[0], versions[0]));
@@ -195,7 +195,7 @@ fn write_large(keyspace: &mut ShardState, number: u64) {
     let element = |number: u64| format!("{number:040}").into_bytes();
     let (new, old) = (element(number), number.checked_sub(ELEMENTS));
     let others = old.map(|old| (element(old), element(ELEMENTS / 2 + old)));
-    let zset = keyspace.change_sorted_set(db(), b"zset", Absent::Make, |zset| {
+    let zset = keyspace.change_sorted_set(db(), b"zset", Absent::Create, |zset| {
         zset.set(&new, 0.0);
         if let Some((gone, changed)) = &others {
             zset.remove(gone);
@@ -203,22 +203,22 @@ fn write_large(keyspace: &mut ShardState, number: u64) {
             zset.set(changed, -0.0);
         }
     });
-    let hash = keyspace.change_hash(db(), b"hash", Absent::Make, |hash| {
+    let hash = keyspace.change_hash(db(), b"hash", Absent::Create, |hash| {
         hash.set_with_expiry(&new, b"", Expiry::At(at(9000)));
         if let Some((gone, changed)) = &others {
             hash.remove(gone);
             hash.set_expiry(changed, None);
         }
     });
-    let set = keyspace.change_members(db(), b"set", Absent::Make, |set| {
+    let set = keyspace.change_members(db(), b"set", Absent::Create, |set| {
         set.add(&new);
         others.iter().for_each(|(gone, _)| _ = set.remove(gone));
     });
-    let list = keyspace.change_list(db(), b"list", Absent::Make, |list| {
+    let list = keyspace.change_list(db(), b"list", Absent::Create, |list| {
         list.push(End::Head, &[&new]);
         old.inspect(|_| drop(list.pop(End::Tail)));
     });
-    let stream = keyspace.change_stream(db(), b"stream", Absent::Make, |stream| {
+    let stream = keyspace.change_stream(db(), b"stream", Absent::Create, |stream| {
         let id = StreamId { ms: number, seq: 1 };
         stream.append(id, &[b"field", &new]);
         stream.trim(Trim::MaxLen(ELEMENTS), TrimWork::Exact);

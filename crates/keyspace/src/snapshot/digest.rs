@@ -1,22 +1,25 @@
-//! A digest of the replicated state, computed in steps of bounded size while writes go on.
+//! A digest of the replicated state, computed in steps of bounded size while writes continue.
 //!
-//! Each step hashes the next keys as they are at that moment. Replicas that take the same steps between the same
-//! entries therefore get the same digest, and no copy of the data is needed. Keys are hashed as snapshots encode them,
-//! which is a function of the state alone. What is hashed and where a step ends are part of the format.
+//! Each step hashes the next keys as they are at that moment. Replicas that take the same steps between the same entries therefore get the
+//! same digest, and no copy of the data is needed. Keys are hashed as snapshots encode them, which is a function of the state alone. The
+//! hashed bytes and the step boundaries are part of the format.
 //!
-//! A digest [of hashes](StateDigest::of_hashes) takes the hash of each value or part that can spill in place of its bytes. Stubs have
-//! that hash, so it reads no disk. The bytes still count against a step, wherever they are.
+//! A digest [of hashes](StateDigest::of_hashes) uses the hash of each spillable value or part instead of its bytes. A value that has
+//! spilled to disk leaves a *stub* in memory, which stores that hash, so the digest never reads the disk. The bytes still count against a
+//! step's budget, whether they are in memory (*hot*) or on disk (*cold*).
 
 use base::Db;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64, xxh3_64_with_seed};
 
-use crate::snapshot::encoding::{SLICE_BYTES, encode_head};
-use crate::tables::entry::{Entry, Item};
-use crate::tier::RunWriter;
-use crate::types::object::Progress;
-use crate::{Keyspace, ShardState};
+use crate::codec::SLICE_BYTES;
+use crate::disk::RunWriter;
+use crate::entry::{Entry, Item};
+use crate::keyspace::Keyspace;
+use crate::snapshot_format::encode_head;
+use crate::state::ShardState;
+use crate::values::object::Progress;
 
-/// What visiting a key counts against a step, besides its bytes.
+/// The cost of visiting a key, in addition to its bytes.
 const KEY_BYTES: usize = 64;
 
 /// A digest in progress.
@@ -24,26 +27,28 @@ pub struct StateDigest {
     sum: Sum,
     /// The next key is at or after this database, slot and hash.
     position: (usize, usize, u64),
-    /// A collection that did not fit into a step. The copy shares its parts with the original.
+    /// The *open* value: a copy of the collection in which the last step ended, with the position at which to continue. The copy shares
+    /// its parts with the original.
     open: Option<(Item, Progress)>,
 }
 
 #[derive(Default)]
 struct Sum {
     value: u64,
-    /// What is left of the current step.
+    /// The remaining budget of the current step.
     budget_bytes: usize,
     buffer: Vec<u8>,
     of_hashes: bool,
-    /// Set while the open value is one that spills whole.
+    /// In a digest of hashes: the partial hash of the open value, if that value would spill to disk as a whole and not part by part.
     whole: Option<Box<Whole>>,
 }
 
-/// The hash of a collection or document as it would be on disk, in the making.
+/// The running hash of a collection or document, computed over the bytes that it would have on disk. It thus equals the hash in the
+/// stub of a replica on which the value has spilled.
 struct Whole {
     hasher: Xxh3Default,
     next: Option<Progress>,
-    /// How much of its size no step has counted yet.
+    /// The bytes of the value that are not yet charged to the budget of any step.
     uncounted_bytes: usize,
 }
 
@@ -56,7 +61,7 @@ impl Whole {
         }
     }
 
-    /// Hashes about that much more of a hot value.
+    /// Hashes about `bytes` more of a hot value.
     fn advance(&mut self, entry: Entry<'_>, mut bytes: usize) {
         let mut piece = Vec::new();
         while let (Some(object), Some(from), 1..) = (entry.object(), self.next, bytes) {
@@ -78,7 +83,7 @@ impl Whole {
 }
 
 impl Entry<'_> {
-    /// A hash of the value, wherever that is. It reads no disk.
+    /// A hash of the value, equal whether it is hot or cold. Never reads the disk.
     pub fn content_hash(&self) -> u64 {
         match self.extent() {
             Some(extent) => extent.hash(),
@@ -104,7 +109,7 @@ impl Sum {
         result
     }
 
-    /// Adds a value from `from` on. Returns where to continue if the step ends first.
+    /// Hashes a value starting at `from`. Returns the position to resume at if the step ends first.
     fn add_value(&mut self, entry: Entry<'_>, mut from: Progress) -> Option<Progress> {
         if self.of_hashes
             && let Some(bytes) = entry.spillable_bytes()
@@ -131,7 +136,8 @@ impl Sum {
         Some(from)
     }
 
-    /// Adds the hash of a value of that size which spills whole. Returns false if the step ends first.
+    /// Adds the hash of a value that spills to disk as a whole, and whose size is `bytes`. Returns false if the step's budget runs out
+    /// first.
     fn add_whole(&mut self, entry: Entry<'_>, bytes: usize) -> bool {
         let bytes = self.whole.as_ref().map_or(bytes, |it| it.uncounted_bytes);
         if bytes > self.budget_bytes && entry.has_parts() {
@@ -176,7 +182,8 @@ impl StateDigest {
         if !state.slots.is_initial() {
             sum.add(&state.slots.encode());
         }
-        // Staged pages may be large. Their keys are hashed once they are accepted.
+        // The pages staged by a slot move may be large, so hash only their lengths. Their keys are hashed once the move has added them
+        // to the keyspace.
         for record in &state.staging.records {
             sum.add(&(record.len() as u64).to_le_bytes());
         }
@@ -187,7 +194,8 @@ impl StateDigest {
         }
     }
 
-    /// As [`StateDigest::begin`], for the digest of formats with [`Feature::Tiering`](base::Feature::Tiering).
+    /// Like [`StateDigest::begin`], but values that can spill to disk contribute their hashes instead of their bytes. Log formats with
+    /// [`Feature::Tiering`](base::Feature::Tiering) use this digest.
     pub fn of_hashes(state: &ShardState) -> StateDigest {
         let mut digest = StateDigest::begin(state);
         digest.sum.of_hashes = true;
@@ -241,7 +249,7 @@ impl StateDigest {
         self.position.0 == Db::COUNT_MAX
     }
 
-    /// The digest so far. An incomplete one differs from a complete one of the same keys.
+    /// The digest so far. An incomplete digest differs from a complete one of the same keys.
     pub fn value(&self) -> u64 {
         xxh3_64_with_seed(&[u8::from(self.is_complete())], self.sum.value)
     }

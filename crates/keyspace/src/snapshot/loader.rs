@@ -1,73 +1,74 @@
 //! Building a shard's state from a snapshot.
+//!
+//! A snapshot is a sequence of checksummed *slices*, and a large value is split into *pieces*, one per slice; `snapshot_format`
+//! describes both. A *cold* value is stored as a reference into a segment file on disk.
 
 use std::sync::Arc;
 
 use base::{Db, Slot};
 
-use crate::ShardState;
+use crate::disk::{Extent, Segment, SegmentId, Store, Tier, take_damage};
+use crate::entry::{Item, Stub};
 use crate::imports::Imports;
-use crate::memory::access::Access;
 use crate::messages::MessageMarks;
-use crate::moves::Record;
 use crate::ownership::SlotOwnership;
+use crate::recent_replies::RecentReplies;
 use crate::settings::Settings;
-use crate::snapshot::encoding::{
+use crate::snapshot_format::{
     COLD, COLD_STAGED, CRC_BYTES, END, GRAPH, HISTORY, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES,
-    MIN_ENTRY_BYTES, OPTIONAL, PIECE, REPLIES, REWRITES, SET_BACK, SETTINGS, SHARE, STAGED,
-    SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK, decode_entry,
-    decode_head,
+    MIN_ENTRY_BYTES, OPTIONAL, PIECE, RECENT_REPLIES, REPLIES, REWRITES, Record, SET_BACK,
+    SETTINGS, SHARE, STAGED, SliceHeader, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
+    decode_entry, decode_head, head_of,
 };
-use crate::tables::entry::{Head, Item};
-use crate::tables::places::Placed;
-use crate::tier::{
-    Extent, Filling, Segment, SegmentId, Store, Stub, Tier, plain_pieces, take_damage,
-};
-use crate::types::object::Object;
-use crate::types::value::{Encoding, Kind};
+use crate::state::ShardState;
+use crate::tables::buckets::Bucket;
+use crate::values::kind::{Encoding, Kind};
+use crate::values::loading::{LoadSpiller, plain_pieces};
+use crate::values::object::Object;
 use crate::versions::Versions;
 
-/// Why bytes were refused as a snapshot. Offsets count from its first byte.
+/// Why a snapshot could not be loaded. Offsets are relative to its first byte.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SnapshotError {
-    /// The bytes do not start as a snapshot does.
+    /// The magic bytes are missing.
     #[error("not a keyspace snapshot")]
     NotASnapshot,
-    /// The snapshot was written by a version that this one cannot read.
+    /// The snapshot's format version is not supported.
     #[error("the snapshot is of format {found}, this program reads format {}: start a newer version of Piccolo on this node", VERSION.0)]
     Version {
-        /// The format's major number.
+        /// The snapshot's major version.
         found: u16,
     },
-    /// Bytes before the offset are not those that were written.
+    /// The bytes before `offset` do not match their checksum.
     #[error("the snapshot is damaged: the checksum at byte {offset} does not match")]
     Checksum {
-        /// Where the checksum stands.
+        /// The offset of the checksum.
         offset: u64,
     },
-    /// The checksum is right, yet the bytes cannot be: a defect of the writer.
+    /// The checksum matches but the content is invalid, which indicates a bug in the writer.
     #[error("the snapshot is malformed at byte {offset}: {what}")]
     Malformed {
-        /// Where the slice or entry starts.
+        /// The offset of the slice or entry.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the problem.
         what: &'static str,
     },
     /// The snapshot ends early.
     #[error("the snapshot ends early, after {offset} bytes")]
     Truncated {
-        /// How many bytes there were.
+        /// The number of bytes received.
         offset: u64,
     },
     /// A cold value could not be read, or a value could not be spilled.
     #[error("cannot use the values on disk: {0}")]
     Tier(String),
-    /// See [`Store::admit`].
+    /// The state does not fit in memory; see [`Store::admit`].
     #[error("this node cannot hold the data: {0}")]
     TooLarge(String),
     /// Bytes follow the end of the snapshot.
     #[error("the snapshot ends at byte {offset}, but more bytes follow")]
     TrailingBytes {
-        /// Where the snapshot ends.
+        /// The offset of the snapshot's end.
         offset: u64,
     },
 }
@@ -75,27 +76,27 @@ pub enum SnapshotError {
 /// The kinds of the slices that come before all entries, each once.
 const FIRST: [u8; 2] = [VERSIONS, SETTINGS];
 
-/// Builds a shard's state from the bytes of a snapshot, which may come in pieces of any size. It keeps no
-/// more of them than the slice that is incomplete, and allocates nothing for bytes that are only
-/// announced.
+/// Builds a shard's state from a snapshot, which may arrive in chunks of any size. Buffers at most one incomplete slice, and never
+/// allocates for a declared length before the bytes arrive.
 #[derive(Default)]
 pub struct SnapshotLoader {
-    /// The received bytes that were not used yet.
+    /// The received bytes that are not parsed yet.
     buffer: Vec<u8>,
-    /// With fewer bytes than these in the buffer, nothing can be used.
+    /// The number of buffered bytes needed before parsing can continue.
     needed: usize,
-    /// Where in the snapshot the buffer starts.
+    /// The snapshot offset of the buffer's first byte.
     offset: u64,
     crc: u32,
-    /// Once the header has come.
+    /// Set once the header has been read.
     state: Option<ShardState>,
     entries: u64,
-    /// The slot and database of the last walk slice, and the hash of its last entry.
+    /// The slot and database of the last `WALK` slice, and the hash of its last entry. Used to check that the entries of this kind of
+    /// slice ascend by slot, database and hash.
     last: Option<(u16, u8, u64)>,
-    /// The entry whose pieces are coming, with its database.
+    /// The entry whose pieces are being read, with its database.
     open: Option<(u8, Item)>,
-    filling: Filling,
-    /// How many of [`FIRST`] have come.
+    spiller: LoadSpiller,
+    /// The number of [`FIRST`] slices read so far.
     first: usize,
     ended: bool,
     store: Option<Arc<dyn Store>>,
@@ -116,11 +117,10 @@ impl SnapshotLoader {
         }
     }
 
-    /// Takes the next bytes.
+    /// Loads the next chunk of the snapshot.
     ///
     /// # Errors
-    /// When they cannot belong to a snapshot. The loader is of no use then, and gives the same error
-    /// again.
+    /// If the bytes are not a valid snapshot. All later calls return the same error.
     pub fn feed(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
@@ -139,15 +139,15 @@ impl SnapshotLoader {
         fed.inspect_err(|error| self.failed = Some(error.clone()))
     }
 
-    /// The state as far as it is loaded.
+    /// The state loaded so far.
     pub fn partial(&self) -> Option<&ShardState> {
         self.state.as_ref()
     }
 
-    /// The state, when the whole snapshot has been fed.
+    /// Returns the state after the whole snapshot has been fed.
     ///
     /// # Errors
-    /// When it has not, or feeding failed.
+    /// If the snapshot is incomplete, or feeding failed.
     pub fn finish(self) -> Result<ShardState, SnapshotError> {
         let received = self.offset + self.buffer.len() as u64;
         match (self.failed, self.state) {
@@ -157,13 +157,13 @@ impl SnapshotLoader {
         }
     }
 
-    /// How many bytes it has room for.
+    /// The capacity of the buffer.
     #[cfg(test)]
     pub(crate) fn capacity(&self) -> usize {
         self.buffer.capacity()
     }
 
-    /// Uses all complete parts at the start of `bytes`; how many bytes those are.
+    /// Parses all complete parts at the start of `bytes`, and returns the number of bytes consumed.
     fn consume(&mut self, bytes: &[u8]) -> Result<usize, SnapshotError> {
         let mut used = 0;
         loop {
@@ -187,7 +187,7 @@ impl SnapshotLoader {
         }
     }
 
-    /// Checks the CRC that follows `len` bytes; none if it has not come yet.
+    /// Returns the `len` bytes at offset `at`, after verifying the CRC that follows them; `None` if that CRC has not arrived yet.
     fn checked<'b>(
         &mut self,
         bytes: &'b [u8],
@@ -258,11 +258,11 @@ impl SnapshotLoader {
         let body_at = SliceHeader::BYTES + CRC_BYTES;
         let body_bytes = header.body_bytes as usize;
         let Some(body) = self.checked(bytes, body_at, body_bytes)? else {
-            // The header will be read again, with its body.
+            // The body is incomplete. The next call parses the header again, so undo the header's contribution to the running CRC.
             self.crc = before;
             return Ok(None);
         };
-        // What a later minor version adds may stand anywhere.
+        // Optional slices of a later minor version may appear anywhere.
         let is_known = header.kind < OPTIONAL;
         let is_first = FIRST.contains(&header.kind);
         let due = FIRST.get(self.first);
@@ -274,7 +274,7 @@ impl SnapshotLoader {
             COLD_STAGED => self.load_cold_page(body)?,
             PIECE => self.load_piece(header, body)?,
             VERSIONS | SETTINGS | SHARE | IMPORTS | MESSAGES | SET_BACK | LOCKS | REPLIES
-            | STAGED | TEXT | HISTORY | REWRITES => {
+            | STAGED | TEXT | HISTORY | REWRITES | RECENT_REPLIES => {
                 let loaded = load_part(self.state(), header, body);
                 loaded.map_err(|what| self.malformed(what))?;
                 self.first += usize::from(is_first);
@@ -288,7 +288,8 @@ impl SnapshotLoader {
             .as_ref()
             .map_or(0, |it| it.1.occupied().allocated_bytes());
         if let Some(store) = self.state().tier.store.clone() {
-            // Without space on the disk, the state may still fit into memory.
+            // Spill values if memory is short. Ignore a failure, such as a full disk: `admit` below checks whether the state still fits
+            // in memory.
             self.state().relieve_to(&*store, open_bytes).ok();
         }
         admit(self.state(), open_bytes)?;
@@ -422,7 +423,8 @@ impl SnapshotLoader {
         (body.is_empty().then_some(())).ok_or(malformed("a slice is longer than its entries"))
     }
 
-    /// Adds a piece to a value. Its cold parts are loaded if tiering is off, and its hot ones spill if memory is short.
+    /// Adds a piece to a value. If tiering is off, parts that the piece references on disk are loaded into memory. If it is on and
+    /// memory is short, parts in memory are spilled.
     fn read_piece(
         &mut self,
         object: &mut Object,
@@ -448,8 +450,8 @@ impl SnapshotLoader {
         read.map_err(|what| failure.unwrap_or(self.malformed(what)))?;
         let Some(store) = store else { return Ok(()) };
         let other_bytes = self.state().memory_used();
-        // The caller checks whether it fits into memory instead.
-        self.filling.relieve(object, &*store, other_bytes).ok();
+        // Ignore a spill failure: the caller checks whether the value fits in memory.
+        self.spiller.relieve(object, &*store, other_bytes).ok();
         Ok(())
     }
 
@@ -471,7 +473,7 @@ impl SnapshotLoader {
         Ok(())
     }
 
-    /// Takes a piece of an entry whose value is made of parts.
+    /// Loads one piece of an entry whose value consists of parts.
     fn load_piece(&mut self, header: SliceHeader, body: &[u8]) -> Result<(), SnapshotError> {
         let db = Db::new(header.db);
         if header.slot != 0 || header.count > 1 {
@@ -487,7 +489,7 @@ impl SnapshotLoader {
                 let object = Object::with_parts(stored.kind, stored.encoding)
                     .ok_or_else(|| self.malformed("this encoding cannot be fragmented"))?;
                 let item = Item::boxed(&head_of(&stored, accessed), object);
-                self.filling = Filling::default();
+                self.spiller = LoadSpiller::default();
                 (header.db, item)
             }
         };
@@ -497,7 +499,7 @@ impl SnapshotLoader {
             );
         }
         let encoding = item.occupied().encoding();
-        let object = item.object_mut().expect("what has parts is an object");
+        let object = item.object_mut().expect("a value with parts is an object");
         self.read_piece(object, encoding, rest)?;
         if header.count == 0 {
             self.open = Some((open_db, item));
@@ -523,7 +525,7 @@ fn admit(state: &ShardState, more_bytes: usize) -> Result<(), SnapshotError> {
     admitted.map_err(|error| SnapshotError::TooLarge(error.to_string()))
 }
 
-/// Opens a segment, and adds it to those that the snapshot names.
+/// Opens a segment, and adds it to the segments that the snapshot references.
 fn open_segment(tier: &mut Tier, id: SegmentId) -> Result<Arc<Segment>, SnapshotError> {
     if let Some(segment) = tier.snapshot_segments.get(&id) {
         return Ok(Arc::clone(segment));
@@ -556,12 +558,16 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
             state.set_back_ms = u64::from_le_bytes(body.try_into().or(Err("malformed time"))?);
         }
         REWRITES => {
-            state.rewrites = crate::tier::Rewrites::decode(body).ok_or("malformed rewrites")?;
+            state.rewrites = crate::disk::Rewrites::decode(body).ok_or("malformed rewrites")?;
+        }
+        RECENT_REPLIES => {
+            state.recent_replies = RecentReplies::decode(body).ok_or("malformed reply sizes")?;
         }
         HISTORY => {
             state.history = u64::from_le_bytes(body.try_into().or(Err("malformed history"))?);
         }
-        // It follows `VERSIONS`.
+        // This slice also holds the guards that detect other clients' writes to imported keys. They are a field of `versions`, which the
+        // `VERSIONS` slice replaces as a whole. That slice comes earlier, so it cannot overwrite them.
         IMPORTS => {
             (state.imports, state.keyspace.versions.guards) =
                 Imports::decode(body).or(Err("malformed imports"))?;
@@ -569,7 +575,8 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         LOCKS => state.locks.load(body).ok_or("malformed locks")?,
         REPLIES => {
             let mut replies = body;
-            let id = crate::TransactionId::decode(&mut replies).ok_or("malformed replies")?;
+            let id =
+                crate::locks::TransactionId::decode(&mut replies).ok_or("malformed replies")?;
             state.kept_replies.insert(id, replies.to_vec());
         }
         STAGED => {
@@ -579,16 +586,4 @@ fn load_part(state: &mut ShardState, header: SliceHeader, body: &[u8]) -> Result
         _ => state.scripts.load(body)?,
     }
     Ok(())
-}
-
-pub(crate) fn head_of<'b>(stored: &StoredHead<'b>, accessed: Access) -> Head<'b> {
-    Head {
-        key: stored.key,
-        kind: stored.kind,
-        encoding: stored.encoding,
-        expires_at: stored.expires_at,
-        epoch: 0,
-        accessed,
-        version: stored.version,
-    }
 }

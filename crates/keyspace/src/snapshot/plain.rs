@@ -1,34 +1,37 @@
-//! A local snapshot as a plain one: each stub is replaced by its value, so that exports and archives need no segments.
+//! Converts a snapshot that references values in this node's segment files into a *plain* one, which contains all values itself.
+//! Exports and archives then need no segment files.
 //!
-//! The output is made in batches, whose values are read together. A batch is a function of its [`Position`], so a seek
-//! backwards only repeats one.
+//! The output is produced in batches, and the values of one batch are read from disk together. A batch can be produced again from its
+//! starting [`Position`] alone, so a backward seek repeats only the batch that it lands in.
 
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io;
+use std::io::{Read, Seek, SeekFrom};
 use std::sync::Arc;
 
 use base::Db;
 
-use super::Slice;
-use super::encoding::{
-    COLD, COLD_STAGED, CRC_BYTES, END, KEPT, PIECE, STAGED, SliceHeader, StreamHeader, decode_head,
-    encode_length,
-};
-use super::loader::head_of;
+use super::loader::SnapshotError;
 use super::scan::Scan;
-use crate::memory::access::Access;
-use crate::tables::hasher::Hasher;
-use crate::tier::{
-    Extent, Fetch, Open, Segments, Stub, attempt, plain_pieces, take_damage, take_piece,
+use crate::access::Access;
+use crate::codec::encode_length;
+use crate::disk::{Extent, Fetch, Open, Segments, attempt, take_damage};
+use crate::entry::{Stub, take_piece};
+use crate::snapshot_format::{
+    COLD, COLD_STAGED, CRC_BYTES, END, KEPT, PIECE, STAGED, SliceHeader, StreamHeader, decode_head,
+    head_of,
 };
-use crate::{Encoding, SnapshotError};
+use crate::snapshot_writer::Slice;
+use crate::tables::hasher::Hasher;
+use crate::values::kind::Encoding;
+use crate::values::loading::plain_pieces;
 
-/// A batch takes no further value beyond this size.
+/// A batch ends once it reaches this size.
 const BATCH_BYTES: usize = 2 << 20;
 
-/// See the module. Reads block, and fail at a damaged value.
+/// Reads a local snapshot as a plain one. Reads block, and fail at a damaged value.
 pub struct PlainSnapshot<R> {
     scan: Scan<R>,
-    /// Where the snapshot starts in the input.
+    /// The offset of the snapshot in the input.
     start: u64,
     segments: Segments,
     /// The output before the first slice.
@@ -42,20 +45,20 @@ pub struct PlainSnapshot<R> {
 
 #[derive(Clone, Default)]
 struct Position {
-    /// The offset of the next slice and the checksum before it.
+    /// The offset of the next slice in the input, and the running CRC up to it. `output` is the same pair for the output.
     input: (u64, u32),
     output: (u64, u32),
-    /// How much of that slice's body is done.
+    /// The number of bytes already processed in that slice's body.
     done_bytes: usize,
-    /// The encoding and the key of an entry that lacks its last piece.
+    /// The encoding and the key of an entry whose last piece is still to come.
     open: Option<(Encoding, Arc<[u8]>)>,
     is_end: bool,
 }
 
-/// A part of a batch.
+/// One item of a batch: a cold entry, a piece of a large value, or the body of any other slice.
 struct Unit {
     header: SliceHeader,
-    /// The start of its first slice's body.
+    /// The bytes that the unit's output starts with: its key and metadata, or the whole body of a slice that is copied unchanged.
     head: Vec<u8>,
     key: Option<Arc<[u8]>>,
     rest: Rest,
@@ -63,19 +66,19 @@ struct Unit {
 
 enum Rest {
     Nothing,
-    /// A cold string, packed collection or staged page.
+    /// A value on disk that is written as contiguous bytes: a string, a packed collection, or a page staged by a slot move.
     Run(Extent),
-    /// Any other cold value.
+    /// Any other value that has spilled as a whole. It is stored on disk as a sequence of pieces.
     Pieces(Extent),
-    /// A piece whose parts may be cold.
+    /// A piece of a large value. For a list or stream, some of its parts may be references to the disk.
     Piece(Encoding, Vec<u8>),
 }
 
 impl<R: Read + Seek> PlainSnapshot<R> {
-    /// The snapshot begins at the offset `start`, and names these segments. The bytes before it are passed on.
+    /// Opens a snapshot that begins at offset `start` and references `segments`. The bytes before `start` are passed through.
     ///
     /// # Errors
-    /// Its header is damaged.
+    /// If the snapshot's header is damaged.
     pub fn open(mut input: R, start: usize, segments: Segments) -> io::Result<PlainSnapshot<R>> {
         let mut head = vec![0; start + StreamHeader::BYTES + CRC_BYTES];
         input.rewind()?;
@@ -98,7 +101,7 @@ impl<R: Read + Seek> PlainSnapshot<R> {
         })
     }
 
-    /// The output from the current offset on, as far as it is in memory.
+    /// The buffered output at the current offset, if there is any.
     fn buffered(&self) -> Option<&[u8]> {
         let parts = [(0, &self.head), (self.batch.0, &self.batch.1)];
         parts.into_iter().find_map(|(start, bytes)| {
@@ -107,14 +110,15 @@ impl<R: Read + Seek> PlainSnapshot<R> {
         })
     }
 
-    /// Makes the batch at a position, which it moves to the next.
+    /// Produces the batch at `at`, and advances `at` to the next batch.
     fn make_batch(&mut self, at: &mut Position) -> io::Result<Vec<u8>> {
         let (mut units, mut fetches, mut bytes) = (Vec::new(), Vec::new(), 0);
         self.scan
             .input
             .seek(SeekFrom::Start(self.start + at.input.0))?;
         (self.scan.offset, self.scan.crc) = at.input;
-        // A scan inverts the seed.
+        // `Scan::open` stores the bitwise complement of the snapshot's hash seed. `Stub::decode`, which decodes the references to values
+        // on disk, needs the real seed.
         let (seed, mut body) = (!self.scan.hasher.seed, Vec::new());
         take_damage();
         while bytes < BATCH_BYTES && !at.is_end {
@@ -147,7 +151,7 @@ impl<R: Read + Seek> PlainSnapshot<R> {
         Ok(out)
     }
 
-    /// Its error names `key` if a value is damaged.
+    /// Runs `work` with access to the segments. If a value is damaged, the error names `key`.
     fn with_segments<T>(
         &self,
         key: Option<&[u8]>,
@@ -167,7 +171,7 @@ impl<R: Read + Seek> PlainSnapshot<R> {
 }
 
 impl Unit {
-    /// Takes the next one from the body of a slice.
+    /// Decodes the next unit from the body of a slice.
     fn take(
         mut header: SliceHeader,
         body: &mut &[u8],
@@ -218,7 +222,7 @@ impl Unit {
         })
     }
 
-    /// Its memory.
+    /// The memory that the unit uses.
     fn size_bytes(&self) -> usize {
         let piece_bytes = match &self.rest {
             Rest::Piece(_, piece) => piece.len(),
@@ -246,7 +250,7 @@ impl Unit {
     ) -> Result<(), &'static str> {
         let (header, mut head) = (self.header, &self.head[..]);
         if header.kind == END {
-            super::write_end(header.entries(), crc, out);
+            crate::snapshot_writer::write_end(header.entries(), crc, out);
             return Ok(());
         }
         let mut emit = |bytes: &[u8], is_last: bool| {

@@ -1,26 +1,31 @@
 //! Reading a snapshot's content without building a keyspace.
 //!
-//! One slice is in memory at a time, and the consumer groups of one stream or one extension value. A value that spans several slices is read
-//! twice, first to count its elements. Checksums are verified; unlike the loader, the scan cannot detect duplicate keys.
+//! Memory use is limited to one *slice* (a checksummed block of the snapshot), plus the consumer groups of one stream or one extension
+//! value. A value that spans several slices is read twice, first to count its elements. Checksums are verified; unlike the loader, the
+//! scan cannot detect duplicate keys.
 
-use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
+use std::io;
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 
 use base::{Db, Timestamp};
 
-use crate::memory::access::Access;
+use super::loader::SnapshotError;
+use crate::access::Access;
+use crate::entry::Item;
 use crate::scripts::{Scripts, Text};
-use crate::snapshot::encoding::{
-    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, OPTIONAL, PIECE, REWRITES, SET_BACK,
-    SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT, VERSION, VERSIONS, WALK,
-    decode_entry, decode_head,
+use crate::settings::Settings;
+use crate::snapshot_format::{
+    CRC_BYTES, END, IMPORTS, KEPT, LOCKS, MAGIC, MESSAGES, OPTIONAL, PIECE, RECENT_REPLIES,
+    REWRITES, SET_BACK, SETTINGS, SHARE, STAGED, SliceHeader, StoredHead, StreamHeader, TEXT,
+    VERSION, VERSIONS, WALK, decode_entry, decode_head, head_of,
 };
-use crate::snapshot::loader::head_of;
-use crate::tables::entry::Item;
 use crate::tables::hasher::Hasher;
-use crate::types::object::Object;
-use crate::{Kind, Settings, SnapshotError, Stream, View};
+use crate::types::streams::Stream;
+use crate::types::view::View;
+use crate::values::kind::Kind;
+use crate::values::object::Object;
 
-/// What [`scan_snapshot`] finds: the settings first, then libraries, then keys.
+/// An item visited by [`scan_snapshot`]: the settings first, then libraries, then keys.
 pub enum Scanned<'s> {
     /// The shard's settings.
     Settings(&'s Settings),
@@ -28,7 +33,8 @@ pub enum Scanned<'s> {
     Library(&'s [u8]),
     /// A key with its value, or with a part of it.
     Fragment(Fragment<'s>),
-    /// Before the first fragment of a stream that has several: its last one, with the complete consumer groups.
+    /// The last fragment of a stream, which has its complete consumer groups. If a stream has several fragments, this is an extra
+    /// preview that is visited before the first of them.
     LastOfStream(Stream<'s>),
 }
 
@@ -40,11 +46,11 @@ pub struct Fragment<'s> {
     pub key: &'s [u8],
     /// When the key expires.
     pub expires_at: Option<Timestamp>,
-    /// The sum of [`View::count`] over all fragments of the key.
+    /// The number of elements in all fragments of the key, by [`View::count`]: a stream counts its nodes, and a string counts as 1.
     pub total: usize,
-    /// Of a hash, the earliest field expiry in all fragments of the key; none if no field has one.
+    /// For a hash, the earliest field expiry in all fragments of the key; `None` if no field has one.
     pub earliest_field_expiry: Option<Timestamp>,
-    /// The elements. A fragment of a hash may have none. Of a stream, only the last fragment has the complete consumer groups.
+    /// The elements. A fragment of a hash may be empty. For a stream, only the last fragment has the complete consumer groups.
     pub value: View<'s>,
     /// Whether this fragment completes the value.
     pub is_last: bool,
@@ -53,10 +59,10 @@ pub struct Fragment<'s> {
 type Visit<'v> = dyn FnMut(Scanned<'_>) -> io::Result<()> + 'v;
 
 /// Visits the content of the snapshot that starts at the input's position. Keys and hash fields that had expired by
-/// the snapshot's stamp are left out.
+/// the snapshot's timestamp are left out.
 ///
 /// # Errors
-/// Those of `input` and `visit`, or a [`SnapshotError`] wrapped as [`ErrorKind::InvalidData`].
+/// An error of `input` or `visit`, or a [`SnapshotError`] wrapped as [`ErrorKind::InvalidData`].
 pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Result<()> {
     let mut scan = Scan::open(input)?;
     let mut body = Vec::new();
@@ -80,6 +86,7 @@ pub fn scan_snapshot(input: impl Read + Seek, visit: &mut Visit<'_>) -> io::Resu
             | MESSAGES
             | SET_BACK
             | REWRITES
+            | RECENT_REPLIES
             | LOCKS
             | STAGED
             | OPTIONAL.. => {}
@@ -116,7 +123,8 @@ impl<R: Read + Seek> Scan<R> {
         if found != VERSION.0 {
             return Err(invalid(SnapshotError::Version { found }));
         }
-        // The members of a piece have adjacent hashes under the snapshot's seed: in a table of their own all would collide.
+        // Use a seed other than the snapshot's. Each piece of a large hash or set is loaded into a small table of its own. Its members
+        // have adjacent hashes under the snapshot's seed, so with that seed they would all collide.
         (scan.hasher.seed, scan.stamp) = (!header.hash_seed, header.stamp);
         Ok(scan)
     }
@@ -282,7 +290,7 @@ impl Summary {
         }
     }
 
-    /// Visits a fragment, unless it is of a hash whose fields have all expired.
+    /// Visits a fragment, unless it belongs to a hash whose fields have all expired.
     fn visit(
         self,
         db: Db,

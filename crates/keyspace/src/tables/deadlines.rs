@@ -1,15 +1,16 @@
-//! An index by expiry time: of the fields of a large hash, or of the hashes of a database by their earliest field.
+//! An index by expiry time, used for the fields of a large hash, and for the hashes of a database by their earliest field expiry.
 //!
-//! It stores no names. A [`Deadline`] has the first bits of its owner's position in a table, and the owner is the first
-//! element there with that expiry. Owners that share a deadline each have a copy, so counts are exact, and the order is a
-//! function of the content.
+//! The index stores no keys or field names. A [`Deadline`] holds an expiry, and the leading bits of the position in hash order of the
+//! field or key that expires, which is its *owner*. To find the owner, search that part of the hash table for the first element with
+//! this expiry. If several owners have the same deadline, it is stored once for each, so counts are exact and the order depends on the
+//! content alone.
 
 use std::ops::RangeInclusive;
 
 use base::Timestamp;
 
-use crate::memory::size_class;
-use crate::types::order::{Keyed, Order};
+use crate::allocation::size_class;
+use crate::order::{Keyed, Order};
 
 /// The latest time at which a hash field can expire, as in Redis: in the year 4199.
 pub const FIELD_EXPIRY_MAX: Timestamp = Timestamp::from_millis((1 << 46) - 1);
@@ -44,7 +45,7 @@ impl Deadline {
         Timestamp::from_millis(u64::from(self.0[0]) << 16 | u64::from(self.0[1] >> 16))
     }
 
-    /// The positions that its owner may have.
+    /// The table positions that the deadline's owner may have.
     pub(crate) fn positions(self) -> RangeInclusive<u64> {
         let low = u64::from(self.0[1]) << 48 | u64::from(self.0[2]) << 16;
         low..=low | 0xffff
@@ -80,7 +81,7 @@ impl Deadlines {
         Some(*order.get(rank))
     }
 
-    /// How many are at or before `now`.
+    /// The number of deadlines at or before `now`.
     #[inline]
     pub(crate) fn count_due(&self, now: Timestamp) -> usize {
         self.0.as_ref().map_or(0, |order| {
@@ -88,7 +89,7 @@ impl Deadlines {
         })
     }
 
-    /// All of them, the earliest first.
+    /// Iterates over the deadlines, earliest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Deadline> {
         let orders = self.0.iter();
         orders.flat_map(|order| order.range(0..order.len()).copied())
@@ -117,7 +118,7 @@ impl Deadlines {
         }
     }
 
-    /// Asserts that it holds exactly these deadlines.
+    /// Asserts that the index holds exactly the `expected` deadlines.
     #[cfg(test)]
     pub(crate) fn check(&self, mut expected: Vec<Deadline>) {
         expected.sort();

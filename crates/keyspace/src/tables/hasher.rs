@@ -1,4 +1,4 @@
-//! Where a key belongs.
+//! Key hashing, and the reuse of hashes computed by a prefetch.
 
 use std::cell::Cell;
 use std::marker::PhantomData;
@@ -6,19 +6,19 @@ use std::marker::PhantomData;
 use base::Slot;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The hash of a keyspace: XXH3 with its seed. The order of all walks is the order of these hashes,
-/// so the seed is part of the state.
+/// The hash function of a keyspace: seeded XXH3. All iteration is in hash order, so the seed is replicated.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hasher {
     pub(crate) seed: u64,
 }
 
-/// Where a key belongs in a keyspace.
+/// The slot and hash of a key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub(crate) slot: Slot,
     pub(crate) hash: u64,
-    /// The bucket of its subtable in which a prefetch saw the key's tag. Searches try it first, and compare the key there.
+    /// The index of the bucket in which a prefetch found an item that is probably this key, or `NO_HINT`. Lookups compare the key in
+    /// that bucket first, and search normally if it differs.
     pub(crate) hint: u32,
 }
 
@@ -41,18 +41,18 @@ pub struct Located<'k> {
     address: usize,
     len: usize,
     key: PhantomData<&'k [u8]>,
-    /// The place is valid in keyspaces with this seed.
+    /// `place` is valid in keyspaces with this seed.
     seed: u64,
     pub(crate) place: Place,
 }
 
 thread_local! {
-    /// Per thread, because several threads read a keyspace at once.
+    /// The key that `Located::reuse` has announced for the next lookups. Per thread, because several threads read a keyspace at once.
     static EXPECTED: Cell<Located<'static>> = const { Cell::new(Located::NONE) };
 }
 
 impl<'k> Located<'k> {
-    /// Stands for no key.
+    /// A placeholder that matches no key.
     pub const NONE: Located<'k> = Located {
         address: 0,
         len: 0,
@@ -72,8 +72,8 @@ impl<'k> Located<'k> {
         }
     }
 
-    /// While the guard exists, lookups of this slice on this thread reuse the work of the prefetch. Their results are the
-    /// same, in any keyspace and after any change to it.
+    /// While the returned guard exists, this thread's lookups of the same key slice (by address and length) reuse the hash and the
+    /// bucket that the prefetch found. That never changes a result, even in another keyspace or after the table has changed.
     #[inline]
     pub fn reuse(&self) -> Reuse<'k> {
         EXPECTED.set(Located {
@@ -87,7 +87,7 @@ impl<'k> Located<'k> {
     }
 }
 
-/// See [`Located::reuse`]. It keeps the key borrowed, and cannot leave its thread.
+/// The guard of [`Located::reuse`]. It keeps the key borrowed, and cannot leave its thread.
 #[must_use]
 pub struct Reuse<'k>(PhantomData<(&'k [u8], *const ())>);
 
@@ -112,7 +112,7 @@ impl Hasher {
         Place::new(Slot::of_key(key), self.hash(key))
     }
 
-    /// As [`Hasher::place`], but reuses the work of a prefetch.
+    /// Like [`Hasher::place`], but reuses the work of a prefetch.
     #[inline(always)]
     pub(crate) fn locate(self, key: &[u8]) -> Place {
         let known = EXPECTED.get();

@@ -1,43 +1,42 @@
-//! A table of up to some thousand entries, in hash order.
+//! A hash table of up to a few thousand entries, in hash order.
 //!
-//! Open addressing without wrapping: an item with tag `t` stands at its home, `t * homes >> 16`, or
-//! after it, with no empty place between, and all items stand in the order of (hash, key). So an
-//! unsuccessful search ends at the first greater tag, a walk in memory order is a walk in hash
-//! order, and the order says nothing of the table's past. Some places after the last home take
-//! those that the homes at the end displace.
+//! It uses open addressing without wrap-around. An item's *tag* is 16 bits of its key's hash, and the first `homes` buckets can be home
+//! buckets. An item with tag `t` is stored at its *home* bucket, `t * homes >> 16`, or after it with no empty bucket in between, and
+//! all items are in (hash, key) order. So an unsuccessful search ends at the first greater tag, memory order is hash order, and the
+//! order does not depend on the table's history. Spare buckets after the last home hold the overflow.
 
 use std::cmp::Ordering;
 use std::mem;
 
 use base::defrag::Walk;
+use fearless_simd::{Level, dispatch};
 
-use crate::memory::size_class;
+use crate::allocation::size_class;
+use crate::tables::buckets::{Bucket, Buckets};
 use crate::tables::hasher::Hasher;
-use crate::tables::places::{Placed, Places};
 use crate::tables::prefetch::prefetch;
 
-/// A run of places in hash order; see the module.
+/// An open-addressing table whose buckets are in hash order.
 #[derive(Clone, Default)]
 pub(crate) struct Subtable<P> {
     items: P,
     len: u32,
-    /// How many of the hash's first bits all entries share; the tag is the 16 bits after them.
+    /// The number of leading hash bits that all entries share. The tag is the next 16 bits.
     depth: u32,
 }
 
-/// Up to this many places stand in one cache line: all have the first place as their home, and all
-/// may be taken.
+/// Up to this many buckets fit in one cache line. In such a table, all items have bucket 0 as their home, and every bucket may be used.
 const DENSE: usize = 8;
 
-/// A search looks at so many places one by one. Nearly none takes more, unless keys were put in in the order of their hashes:
-/// then the first places are crowded until the table has grown.
+/// A search probes this many buckets linearly. More are rarely needed, unless keys were inserted in hash order, which crowds the first
+/// buckets until the table has grown.
 const NEAR: usize = 16;
 
-/// So many places are counted together.
+/// The number of buckets whose occupancy is counted in one batch.
 const COUNTED_AT_ONCE: usize = 64;
 
-/// A place is one word.
-const PLACE_BYTES: usize = 8;
+/// A bucket is one word.
+const BUCKET_BYTES: usize = 8;
 
 #[inline]
 fn homes(total: usize) -> usize {
@@ -48,7 +47,7 @@ fn homes(total: usize) -> usize {
     }
 }
 
-/// How many entries that many places take.
+/// The maximum number of entries in `total` buckets.
 fn limit(total: usize) -> usize {
     if total <= DENSE {
         total
@@ -57,28 +56,29 @@ fn limit(total: usize) -> usize {
     }
 }
 
-/// Whether `found` comes after `key`, which has the same tag. If this is inlined, every search begins with the set-up of the hash function.
+/// Whether the stored key `found` sorts after `key`, which has the same tag. Not inlined, because the compiler would then put the
+/// set-up of the hash function at the start of every search, although it is rarely needed.
 #[cold]
 #[inline(never)]
 fn follows(hasher: Hasher, found: &[u8], hash: u64, key: &[u8]) -> bool {
     (hasher.hash(found), found) > (hash, key)
 }
 
-/// The next larger number of places whose memory the allocator has a size class for.
+/// The next larger bucket count that fills a size class of the allocator.
 fn next_total(total: usize) -> usize {
-    size_class(total * PLACE_BYTES + 1) / PLACE_BYTES
+    size_class(total * BUCKET_BYTES + 1) / BUCKET_BYTES
 }
 
-/// The least number of places for that many entries.
+/// The minimum number of buckets for `len` entries.
 fn total_for(len: usize) -> usize {
-    let mut total = size_class(len * PLACE_BYTES) / PLACE_BYTES;
+    let mut total = size_class(len * BUCKET_BYTES) / BUCKET_BYTES;
     while limit(total) < len {
         total = next_total(total);
     }
     total
 }
 
-impl<P: Places> Subtable<P> {
+impl<P: Buckets> Subtable<P> {
     pub(crate) fn len(&self) -> usize {
         self.len as usize
     }
@@ -87,7 +87,7 @@ impl<P: Places> Subtable<P> {
         self.depth
     }
 
-    /// The memory of the places.
+    /// The memory of the bucket array.
     pub(crate) fn bytes(&self) -> usize {
         self.items.bytes()
     }
@@ -115,7 +115,7 @@ impl<P: Places> Subtable<P> {
         self.items.get(at).filter(|item| !item.is_empty())
     }
 
-    /// Asks for the first buckets of a search for this hash. In a well-filled table, a search often crosses a cache line.
+    /// Prefetches the first buckets that a search for `hash` probes. In a well-filled table, a search often crosses a cache line.
     #[inline]
     pub(crate) fn prefetch_home(&self, hash: u64) {
         let home = self.items.as_ptr().wrapping_add(self.home(self.tag(hash)));
@@ -137,7 +137,7 @@ impl<P: Places> Subtable<P> {
         None
     }
 
-    /// Where a key is, or else where it would be inserted.
+    /// Returns the key's bucket, or its insertion bucket as the error.
     pub(crate) fn search(&self, hasher: Hasher, hash: u64, key: &[u8]) -> Result<usize, usize> {
         let tag = self.tag(hash);
         self.search_from(self.home(tag), tag, hasher, hash, key)
@@ -176,8 +176,8 @@ impl<P: Places> Subtable<P> {
         Err(self.items.len())
     }
 
-    /// Continues a search from a place at which a lesser tag stands beyond the home of the key's. A lesser tag has its home
-    /// before, and no place between is empty; so those with lesser tags stand together, and a binary search passes them.
+    /// Continues a search from a bucket past the key's home that holds a smaller tag. Items with smaller tags have earlier homes and no
+    /// empty bucket in between, so they are contiguous and a binary search can skip them.
     #[cold]
     #[inline(never)]
     fn search_far(&self, at: usize, hasher: Hasher, hash: u64, key: &[u8]) -> Result<usize, usize> {
@@ -187,7 +187,7 @@ impl<P: Places> Subtable<P> {
         self.search_from(from, tag, hasher, hash, key)
     }
 
-    /// Puts an absent key at the place that [`Subtable::search`] gave for it; where it is now.
+    /// Inserts a new key at the bucket returned by [`Subtable::search`]. Returns its final bucket.
     pub(crate) fn insert(
         &mut self,
         hasher: Hasher,
@@ -215,7 +215,7 @@ impl<P: Places> Subtable<P> {
         at
     }
 
-    /// Takes out the entry at a place; those after it close up.
+    /// Removes the entry in bucket `at`, and shifts displaced entries back.
     pub(crate) fn remove(&mut self, at: usize) -> P::Item {
         let homes = homes(self.items.len());
         let displaced = self.items[at + 1..]
@@ -231,7 +231,8 @@ impl<P: Places> Subtable<P> {
         mem::replace(&mut items[at + displaced], P::Item::EMPTY)
     }
 
-    /// Offers the places to a walk, and visits their items unless they are shared.
+    /// Moves the bucket array if the defragmentation `walk` picks it, and calls `visit` for each item. Does neither if the array is
+    /// shared with a clone of the table.
     pub(crate) fn defrag_with(
         &mut self,
         walk: &mut Walk<'_>,
@@ -239,7 +240,7 @@ impl<P: Places> Subtable<P> {
     ) {
         const AHEAD: usize = 4;
         let items = self.items.offer(walk);
-        items.iter().take(AHEAD).for_each(Placed::prefetch);
+        items.iter().take(AHEAD).for_each(Bucket::prefetch);
         walk.each(items.len(), |walk, at| {
             if let Some(later) = items.get(at + AHEAD) {
                 later.prefetch();
@@ -250,11 +251,12 @@ impl<P: Places> Subtable<P> {
         });
     }
 
-    /// Gives memory back when most places are empty.
+    /// Shrinks the table when most buckets are empty.
     pub(crate) fn shrink_if_sparse(&mut self) {
         let (len, total) = (self.len(), self.items.len());
         let is_sparse = |len| len * 5 < total * 2;
-        // Removals in hash order leave the items crowded at the end, so the table stays sparse. It must not be rebuilt for each.
+        // After removals in hash order, the remaining items all have their homes near the end. A rebuild then cannot shrink the table,
+        // because they would overflow it. So try only when the table first becomes sparse, is small, or has halved again.
         let is_due = || !is_sparse(len + 1) || len <= 32 || len.is_power_of_two();
         if len == 0 {
             self.items = P::default();
@@ -263,20 +265,20 @@ impl<P: Places> Subtable<P> {
         }
     }
 
-    /// All that stood in the table, in order.
+    /// Consumes the table and yields its items in order.
     pub(crate) fn into_items(self) -> impl Iterator<Item = P::Item> {
         let items = self.items.into_items().into_iter();
         items.filter(|item| !item.is_empty())
     }
 
-    /// Makes room for that many entries in all.
+    /// Reserves capacity for `len` entries in total.
     pub(crate) fn reserve(&mut self, len: usize) {
         if limit(self.items.len()) < len {
             self.rebuild(total_for(len));
         }
     }
 
-    /// Moves all items to a table of at least `total` places.
+    /// Moves all items to a table of at least `total` buckets.
     fn rebuild(&mut self, total: usize) {
         let tags = || {
             self.items
@@ -285,7 +287,7 @@ impl<P: Places> Subtable<P> {
                 .map(P::Item::tag)
         };
         let total = total_that_fits(total, tags);
-        self.items = placed(total, mem::take(&mut self.items).into_items());
+        self.items = build_buckets(total, mem::take(&mut self.items).into_items());
     }
 
     /// A table of items that are in order and tagged for `depth`.
@@ -294,13 +296,13 @@ impl<P: Places> Subtable<P> {
         let total = total_that_fits(total, || items.iter().map(P::Item::tag));
         let len = u32::try_from(items.len()).expect("a subtable has fewer than 2^32 entries");
         Subtable {
-            items: placed(total, items),
+            items: build_buckets(total, items),
             len,
             depth,
         }
     }
 
-    /// Parts the entries by the first bit of the hash that they do not all share.
+    /// Splits the table by the first hash bit after the shared prefix.
     pub(crate) fn split(self, hasher: Hasher) -> (Subtable<P>, Subtable<P>) {
         let depth = self.depth + 1;
         let mut halves = [Vec::new(), Vec::new()];
@@ -339,7 +341,7 @@ impl<P: Places> Subtable<P> {
         Subtable::from_sorted(depth, items)
     }
 
-    /// The entries with tags from `low` to `high`, and where they are, in order.
+    /// The entries with tags from `low` to `high`, in order, with their buckets.
     pub(crate) fn tagged(&self, low: u16, high: u16) -> impl Iterator<Item = (usize, &P::Item)> {
         let home = self.home(low);
         let rest = self.items[home..].iter().enumerate();
@@ -349,28 +351,42 @@ impl<P: Places> Subtable<P> {
             .map(move |(offset, item)| (home + offset, item))
     }
 
-    /// What stands at a place and after it, and where it is.
+    /// The entries in bucket `at` and later, with their buckets.
     pub(crate) fn iter_from(&self, at: usize) -> impl Iterator<Item = (usize, &P::Item)> {
         let items = self.items.iter().enumerate().skip(at);
         items.filter(|(_, item)| !item.is_empty())
     }
 
-    /// The entry with that number in the order.
+    /// The entry at `index` in hash order, with its bucket.
     pub(crate) fn nth(&self, index: usize) -> Option<(usize, &P::Item)> {
-        let (mut index, mut start) = (index, 0);
-        // Counting a whole run has no branches, so most of the way is short.
-        for run in self.items.chunks(COUNTED_AT_ONCE) {
-            let occupied = run.iter().filter(|item| !item.is_empty()).count();
-            if index < occupied {
-                break;
+        let from_end = self.len().checked_sub(index + 1)?;
+        let is_occupied = |item: &&P::Item| !item.is_empty();
+        // Skip whole chunks from the nearer end first, because counting a chunk needs no branches.
+        let (chunks, rest) = self.items.as_chunks::<COUNTED_AT_ONCE>();
+        let (first_chunk, before) = dispatch!(Level::new(), _ => {
+            let (mut chunk, mut before) = (0, 0);
+            if index <= from_end {
+                for items in chunks {
+                    let after = before + items.iter().filter(is_occupied).count();
+                    if after > index {
+                        break;
+                    }
+                    (chunk, before) = (chunk + 1, after);
+                }
+            } else {
+                (chunk, before) = (chunks.len(), self.len() - rest.iter().filter(is_occupied).count());
+                while before > index {
+                    chunk -= 1;
+                    before -= chunks[chunk].iter().filter(is_occupied).count();
+                }
             }
-            index -= occupied;
-            start += run.len();
-        }
-        self.iter_from(start).nth(index)
+            (chunk, before)
+        });
+        self.iter_from(first_chunk * COUNTED_AT_ONCE)
+            .nth(index - before)
     }
 
-    /// Asserts what the module states.
+    /// Asserts the module's invariants.
     #[cfg(test)]
     pub(crate) fn check(&self, hasher: Hasher) {
         let mut len = 0;
@@ -384,7 +400,7 @@ impl<P: Places> Subtable<P> {
             let hash = hasher.hash(key);
             assert_eq!(item.tag(), self.tag(hash), "the tag is that of the hash");
             let home = self.home(item.tag());
-            assert!(home <= at, "an item never stands before its home");
+            assert!(home <= at, "an item is never before its home");
             assert!(
                 self.items[home..at].iter().all(|item| !item.is_empty()),
                 "no gap after home"
@@ -401,7 +417,7 @@ impl<P: Places> Subtable<P> {
     }
 }
 
-/// The least number of places from `total` on in which items with these tags find room.
+/// The smallest bucket count, at least `total`, in which items with these tags fit.
 fn total_that_fits<T: Iterator<Item = u16>>(mut total: usize, tags: impl Fn() -> T) -> usize {
     loop {
         let homes = homes(total);
@@ -415,16 +431,16 @@ fn total_that_fits<T: Iterator<Item = u16>>(mut total: usize, tags: impl Fn() ->
     }
 }
 
-/// Puts items that are in order at their places among `total`.
-fn placed<P: Places>(total: usize, items: Vec<P::Item>) -> P {
-    let mut places: Vec<P::Item> = Vec::new();
-    places.resize_with(total, || P::Item::EMPTY);
+/// Builds an array of `total` buckets from sorted items.
+fn build_buckets<P: Buckets>(total: usize, items: Vec<P::Item>) -> P {
+    let mut buckets: Vec<P::Item> = Vec::new();
+    buckets.resize_with(total, || P::Item::EMPTY);
     let homes = homes(total);
     let mut next = 0;
     for item in items.into_iter().filter(|item| !item.is_empty()) {
         let at = next.max((usize::from(item.tag()) * homes) >> 16);
-        places[at] = item;
+        buckets[at] = item;
         next = at + 1;
     }
-    P::of(places)
+    P::of(buckets)
 }

@@ -1,11 +1,9 @@
-//! A table: extendible hashing over ordered subtables. One holds the entries of a slot and database;
-//! another the elements of a large hash or set.
+//! A hash table that uses extendible hashing over ordered subtables. It holds the entries of one slot and database, or the elements of a
+//! large collection.
 //!
-//! A subtable that reaches [`SPLIT_AT`] entries is parted by the next bit of the hash, so that no
-//! change of size ever moves more than that many, even where one hash tag holds millions of keys.
-//! The directory maps the first bits of a hash to its subtable; the subtables stand in the order of
-//! their prefixes, so that a walk over all of them is in the order of (hash, key). That order is
-//! the same whatever the table went through. An empty table has no allocation.
+//! A subtable that reaches [`SPLIT_AT`] entries is split by the next hash bit, so a resize never moves more entries than that, even if one
+//! hash tag holds millions of keys. The directory maps the leading bits of a hash to its subtable. Subtables are stored in prefix order, so
+//! iteration is in (hash, key) order, regardless of the table's history. An empty table allocates nothing.
 
 mod counts;
 #[cfg(test)]
@@ -15,33 +13,33 @@ use std::iter;
 
 use base::defrag::{Defrag, Walk};
 
-use crate::memory::size_class;
+use self::counts::Counts;
+use crate::allocation::size_class;
+use crate::tables::buckets::{Bucket, Buckets};
 use crate::tables::hasher::Hasher;
-use crate::tables::places::{Placed, Places};
 use crate::tables::subtable::Subtable;
-use counts::Counts;
 
-/// A subtable of this many entries is parted before it takes another.
+/// A subtable with this many entries is split before the next insert.
 pub(crate) const SPLIT_AT: usize = 4096;
 
-/// Two subtables with a common prefix are joined when they have this many entries together.
+/// Two sibling subtables are merged when they shrink to this many entries together.
 const MERGE_AT: usize = SPLIT_AT / 4;
 
-/// The directory has at most this many prefixes for each subtable. With hashes that are not
-/// forged, it never comes near; with forged ones, subtables grow instead.
+/// The directory has at most this many elements (hash prefixes) per subtable. Only keys crafted to have similar hashes reach the limit,
+/// and subtables then grow instead of splitting.
 const PREFIXES_PER_SUBTABLE: usize = 16;
 
-/// The tag needs 16 bits after those of the prefix.
+/// The most leading hash bits that select a subtable. The 16 bits after them, the *tag*, select a bucket within it.
 const MAX_DEPTH: u32 = 32;
 
-/// See the module.
+/// A hash table that iterates in (hash, key) order.
 #[derive(Clone)]
 pub(crate) enum Table<P> {
     One(Subtable<P>),
     Many(Box<Directory<P>>),
 }
 
-// Together with the index of expiries, a slot takes 32 bytes.
+// With the 8 bytes of its expiry index, the table of a slot (`SlotTable`) must fit in 32 bytes.
 const _: () = assert!(size_of::<Table<Box<[u64]>>>() == 24);
 
 /// The subtables of a large table.
@@ -50,16 +48,16 @@ pub(crate) struct Directory<P> {
     depth: u32,
     /// For each prefix of `depth` bits, the number of its subtable.
     index: Vec<u32>,
-    /// In the order of their prefixes.
+    /// The subtables, in prefix order.
     parts: Vec<Subtable<P>>,
-    /// How many entries those have.
+    /// The number of entries in each subtable.
     counts: Counts,
     len: usize,
     /// The memory of the subtables.
     bytes: usize,
 }
 
-/// Where an entry is, or would be inserted; valid until the table changes.
+/// The position of an entry, or its insertion position. Valid until the table changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Spot {
     part: u32,
@@ -67,13 +65,13 @@ pub(crate) struct Spot {
 }
 
 impl Spot {
-    /// The same as a place of [`Table::iter_from`].
+    /// The position as a pair for [`Table::iter_from`].
     pub(crate) fn place(self) -> (usize, usize) {
         (self.part as usize, self.at as usize)
     }
 
     fn new(part: usize, at: usize) -> Spot {
-        // Both are far below 2^32: a table of that many places would take 32 GiB.
+        // Both are far below 2^32: a table with that many buckets would take 32 GiB.
         Spot {
             part: part as u32,
             at: at as u32,
@@ -87,7 +85,7 @@ impl<P: Default> Default for Table<P> {
     }
 }
 
-impl<P: Places> Table<P> {
+impl<P: Buckets> Table<P> {
     pub(crate) fn len(&self) -> usize {
         match self {
             Table::One(part) => part.len(),
@@ -130,7 +128,7 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// Changes one subtable and keeps the sums.
+    /// Modifies one subtable and updates the totals.
     fn change<R>(&mut self, part: u32, change: impl FnOnce(&mut Subtable<P>) -> R) -> R {
         match self {
             Table::One(only) => change(only),
@@ -147,7 +145,7 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// Where a key is, or else where it would be inserted.
+    /// Returns the key's position, or its insertion position as the error.
     pub(crate) fn find(&self, hasher: Hasher, hash: u64, key: &[u8]) -> Result<Spot, Spot> {
         let part = self.part_of(hash);
         match self.parts()[part].search(hasher, hash, key) {
@@ -156,7 +154,7 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// The item in that bucket of the hash's subtable, if it has this key.
+    /// Looks only at bucket `hint` of the subtable for `hash`, and returns the item there if it has this key.
     #[inline(always)]
     pub(crate) fn at_hint(&self, hash: u64, hint: u32, key: &[u8]) -> Option<(Spot, &P::Item)> {
         let (part, at) = (self.part_of(hash), hint as usize);
@@ -170,12 +168,12 @@ impl<P: Places> Table<P> {
         &self.parts()[self.part_of(hash)]
     }
 
-    /// Asks for the memory that a search for this hash begins with.
+    /// Prefetches the first buckets that a search for `hash` probes.
     pub(crate) fn prefetch_home(&self, hash: u64) {
         self.subtable(hash).prefetch_home(hash);
     }
 
-    /// Asks for the memory of the first item that may be the one of this hash.
+    /// Prefetches the first item whose tag matches `hash`.
     pub(crate) fn prefetch_candidate(&self, hash: u64) {
         if let Some((_, item)) = self.subtable(hash).candidate(hash) {
             item.prefetch();
@@ -190,7 +188,7 @@ impl<P: Places> Table<P> {
         self.part_mut(spot.part).item_mut(spot.at as usize)
     }
 
-    /// Puts an absent key at the spot that [`Table::find`] gave for it; where it is now.
+    /// Inserts a new key at the position returned by [`Table::find`]. Returns its final position.
     pub(crate) fn insert(&mut self, hasher: Hasher, hash: u64, spot: Spot, item: P::Item) -> Spot {
         let mut spot = spot;
         while self.parts()[spot.part as usize].len() >= SPLIT_AT && self.split(hasher, hash) {
@@ -204,7 +202,7 @@ impl<P: Places> Table<P> {
         Spot::new(spot.part as usize, at)
     }
 
-    /// Takes out an entry, whose hash the caller knows.
+    /// Removes the entry at `spot`, whose key has `hash`.
     pub(crate) fn remove(&mut self, spot: Spot, hash: u64) -> P::Item {
         let item = self.change(spot.part, |part| {
             let item = part.remove(spot.at as usize);
@@ -215,7 +213,7 @@ impl<P: Places> Table<P> {
         item
     }
 
-    /// All that stood in the table, in order.
+    /// Consumes the table and yields its items in order.
     pub(crate) fn into_items(self) -> impl Iterator<Item = P::Item> {
         let parts = match self {
             Table::One(part) => vec![part],
@@ -224,7 +222,7 @@ impl<P: Places> Table<P> {
         parts.into_iter().flat_map(Subtable::into_items)
     }
 
-    /// Takes out the last subtable of a table that will not be searched any more.
+    /// Removes the last subtable. The table must not be searched afterwards.
     pub(crate) fn pop_part(&mut self) -> Subtable<P> {
         match self {
             Table::One(part) => std::mem::take(part),
@@ -237,14 +235,14 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// Makes room for that many entries in all, as far as one subtable takes them.
+    /// Reserves capacity for `len` entries in total, up to the size of one subtable.
     pub(crate) fn reserve(&mut self, len: usize) {
         if let Table::One(part) = self {
             part.reserve(len.min(SPLIT_AT));
         }
     }
 
-    /// Walks the table's allocations, and has `visit` walk those of each item.
+    /// Defragments the table's own allocations, and calls `visit` for each item, so that it can defragment the item's allocations.
     pub(crate) fn defrag_with(
         &mut self,
         walk: &mut Walk<'_>,
@@ -265,7 +263,7 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// Parts the subtable of a hash; false if that may not be.
+    /// Splits the subtable of `hash`. Returns false if a limit forbids the split.
     fn split(&mut self, hasher: Hasher, hash: u64) -> bool {
         if let Table::One(part) = self {
             let part = std::mem::take(part);
@@ -285,7 +283,7 @@ impl<P: Places> Table<P> {
         directory.split(hasher, hash)
     }
 
-    /// Joins the subtable of a hash with its other half while both are small.
+    /// Merges the subtable of `hash` with its sibling while both are small.
     fn merge(&mut self, hash: u64) {
         let Table::Many(directory) = self else { return };
         while directory.merge(hash) {}
@@ -295,7 +293,7 @@ impl<P: Places> Table<P> {
         }
     }
 
-    /// What has hashes from `low` to `high`, and where they are, in the order of (hash, key).
+    /// The entries with hashes from `low` to `high` and their positions, in (hash, key) order.
     pub(crate) fn range(
         &self,
         hasher: Hasher,
@@ -314,7 +312,7 @@ impl<P: Places> Table<P> {
             };
             part.tagged(low_tag, high_tag)
                 .filter_map(move |(at, item)| {
-                    // Only next to the bounds do the 16 bits of the tag not decide.
+                    // The full hash is needed only if the tag equals that of a bound.
                     let within = (low_tag < item.tag() && item.tag() < high_tag)
                         || (low..=high).contains(&hasher.hash(item.key()));
                     within.then_some((Spot::new(number, at), item))
@@ -330,7 +328,7 @@ impl<P: Places> Table<P> {
             .map(|(_, item)| item)
     }
 
-    /// What stands at a place and after it, with the places: those of part and offset.
+    /// The entries at or after a (subtable, bucket) position, with their positions.
     pub(crate) fn iter_from(
         &self,
         (part, at): (usize, usize),
@@ -344,7 +342,7 @@ impl<P: Places> Table<P> {
         })
     }
 
-    /// The entry with that number in the order.
+    /// The entry at `index` in hash order.
     pub(crate) fn nth(&self, index: usize) -> Option<&P::Item> {
         let (part, index) = match self {
             Table::One(_) => (0, index),
@@ -354,7 +352,7 @@ impl<P: Places> Table<P> {
         Some(item)
     }
 
-    /// Asserts what the module states.
+    /// Asserts the module's invariants.
     #[cfg(test)]
     pub(crate) fn check(&self, hasher: Hasher) {
         for part in self.parts() {
@@ -400,9 +398,9 @@ impl<P: Places> Table<P> {
     }
 }
 
-impl<P: Places> Directory<P> {
+impl<P: Buckets> Directory<P> {
     fn part_of(&self, hash: u64) -> usize {
-        // In two steps, for a shift by 64 is none.
+        // Shift in two steps, because a shift by 64 would overflow.
         let prefix = (hash >> 1) >> (63 - self.depth);
         self.index[prefix as usize] as usize
     }
@@ -410,8 +408,8 @@ impl<P: Places> Directory<P> {
     fn split(&mut self, hasher: Hasher, hash: u64) -> bool {
         let number = self.part_of(hash);
         let depth = self.parts[number].depth();
-        let room = self.parts.len() * PREFIXES_PER_SUBTABLE;
-        if depth == MAX_DEPTH || (depth == self.depth && self.index.len() >= room) {
+        let prefixes_max = self.parts.len() * PREFIXES_PER_SUBTABLE;
+        if depth == MAX_DEPTH || (depth == self.depth && self.index.len() >= prefixes_max) {
             return false;
         }
         let part = std::mem::take(&mut self.parts[number]);
@@ -445,7 +443,7 @@ impl<P: Places> Directory<P> {
         true
     }
 
-    /// Makes the directory anew from the subtables.
+    /// Rebuilds the directory from the subtables.
     fn reindex(&mut self) {
         self.counts = Counts::of(self.parts.iter().map(Subtable::len));
         self.depth = self
@@ -464,7 +462,7 @@ impl<P: Places> Directory<P> {
     }
 }
 
-impl<P: Places<Item: Defrag>> Defrag for Table<P> {
+impl<P: Buckets<Item: Defrag>> Defrag for Table<P> {
     fn defrag(&mut self, walk: &mut Walk<'_>) {
         self.defrag_with(walk, Defrag::defrag);
     }

@@ -1,4 +1,4 @@
-//! What a keyspace does, beside the model that does the same.
+//! Tests that compare a keyspace with the reference model.
 
 use std::collections::BTreeSet;
 
@@ -84,7 +84,7 @@ proptest! {
     ) {
         let db = Db::default();
         let mut keyspace = ShardState::new(seed);
-        // Half of the keys share a slot, whose table is parted and joined meanwhile.
+        // Half of the keys share a slot, whose table is split and merged during the scan.
         let stays = |number: u16| {
             let tag = if number.is_multiple_of(2) { "{tag}" } else { "" };
             format!("{tag}stays:{number}").into_bytes()
@@ -127,7 +127,7 @@ fn a_scan_of_an_empty_database_ends_at_once() {
     assert_eq!(keyspace.scan(one, 1 << 53, 10, Timestamp::ZERO, visit), 0);
 }
 
-/// Keys that share the bits of the hash that a cursor tells.
+/// Keys whose hashes share the bits that a cursor stores.
 #[test]
 fn a_scan_does_not_stop_among_keys_that_a_cursor_cannot_tell_apart() {
     let hasher = crate::tables::hasher::Hasher { seed: 1 };
@@ -291,4 +291,28 @@ fn long_appends_cost_what_they_add() {
     let entry = keyspace.entry(db, b"log").expect("it is there");
     assert!(entry.memory_bytes() < 64);
     keyspace.check();
+}
+
+#[test]
+fn an_owned_string_is_stored_like_a_borrowed_one() {
+    let (db, mut owned, mut borrowed) = (
+        base::Db::new(0),
+        crate::ShardState::new(1),
+        crate::ShardState::new(1),
+    );
+    for len in [20_000, 3, 0, 16_384, 16_385, 300_000, 20_000] {
+        owned.set_owned(db, b"key", vec![b'1'; len]);
+        borrowed.set(db, b"key", &vec![b'1'; len], crate::Expiry::Clear);
+        owned.check();
+        let [one, other] = [&owned, &borrowed].map(|state| {
+            let entry = state.entry(db, b"key").unwrap();
+            (
+                entry.string(),
+                entry.encoding(),
+                entry.version(),
+                state.data_bytes(),
+            )
+        });
+        assert!(one == other, "{len} bytes");
+    }
 }

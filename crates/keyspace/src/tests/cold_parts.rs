@@ -1,4 +1,4 @@
-//! Lists and streams that spill by parts. The crate `commands` compares their results with those of hot ones.
+//! Lists and streams that spill by parts. The crate `engine` compares their results with those of hot ones.
 
 use std::io;
 use std::sync::Arc;
@@ -8,13 +8,18 @@ use base::{Db, Timestamp};
 
 use super::forgeries;
 use super::snapshots::whole_snapshot;
+use crate::tier::Counters;
+use crate::tier::Cursor;
+use crate::tier::Segment;
+use crate::tier::SegmentId;
+use crate::tier::Spill;
+use crate::tier::Store;
 use crate::tier::testing::MemoryStore;
-use crate::tier::{Counters, Cursor, Segment, SegmentId, Spill, Store};
 use crate::{Absent, End, ShardState, SnapshotError, SnapshotLoader, StreamId, Trim, TrimWork};
 
 const DB: Db = Db::new(0);
 
-/// A store with a memory target of 1 MiB, which records the most memory that it is told of.
+/// A store with a memory target of 1 MiB, which records the peak memory reported to it.
 struct Limited(Arc<MemoryStore>, Option<usize>, AtomicUsize);
 
 impl Store for Limited {
@@ -49,7 +54,7 @@ fn limited(disk: &Arc<MemoryStore>, min_bytes: Option<usize>) -> Arc<Limited> {
     Arc::new(Limited(Arc::clone(disk), min_bytes, AtomicUsize::new(0)))
 }
 
-/// Each takes a part of its own.
+/// An element large enough to need its own part.
 fn element(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(750)
 }
@@ -60,10 +65,10 @@ fn queues(count: u64) -> (ShardState, Arc<Limited>) {
     for ms in 1..=count {
         let (text, id) = (&element(ms)[..], StreamId { ms, seq: 0 });
         state
-            .change_list(DB, b"l", Absent::Make, |it| it.push(End::Tail, &[text]))
+            .change_list(DB, b"l", Absent::Create, |it| it.push(End::Tail, &[text]))
             .unwrap();
         state
-            .change_stream(DB, b"x", Absent::Make, |it| it.append(id, &[b"f", text]))
+            .change_stream(DB, b"x", Absent::Create, |it| it.append(id, &[b"f", text]))
             .unwrap();
     }
     state
@@ -136,9 +141,9 @@ fn only_the_parts_that_change_during_a_spill_stay_hot() {
         it.remove(0..5);
         it.push(End::Head, &[&element(0)[..]; 300]);
     };
-    state.change_list(DB, b"l", Absent::Leave, change).unwrap();
+    state.change_list(DB, b"l", Absent::Skip, change).unwrap();
     state
-        .change_stream(DB, b"x", Absent::Leave, |it| {
+        .change_stream(DB, b"x", Absent::Skip, |it| {
             it.trim(Trim::MaxLen(30), TrimWork::Exact)
         })
         .unwrap();
@@ -159,9 +164,9 @@ fn a_running_snapshot_keeps_nothing_that_a_consumer_loads() {
     state.begin_snapshot();
     for ms in 1..200 {
         let id = StreamId { ms, seq: 0 };
-        let popped = state.change_list(DB, b"l", Absent::Leave, |it| it.pop(End::Head));
+        let popped = state.change_list(DB, b"l", Absent::Skip, |it| it.pop(End::Head));
         assert!(popped == Ok(Some(Some(element(ms)))));
-        let taken = state.change_stream(DB, b"x", Absent::Leave, |it| {
+        let taken = state.change_stream(DB, b"x", Absent::Skip, |it| {
             it.get(id).is_some() && it.delete(id)
         });
         assert_eq!((taken, state.tier.loaded_bytes()), (Ok(Some(true)), 0));

@@ -1,4 +1,4 @@
-//! Large collections: what they cost to write, to copy, to snapshot and to free.
+//! The cost of writing, copying, snapshotting and freeing large collections.
 
 use base::{Db, Timestamp};
 
@@ -13,7 +13,7 @@ fn field(number: u32) -> Vec<u8> {
 
 /// Sets fields `from` to `to` to a value.
 fn set_fields(keyspace: &mut ShardState, key: &[u8], from: u32, to: u32, value: &[u8]) {
-    let set = keyspace.change_hash(DB, key, Absent::Make, |hash| {
+    let set = keyspace.change_hash(DB, key, Absent::Create, |hash| {
         for number in from..to {
             hash.set(&field(number), value);
         }
@@ -30,7 +30,7 @@ fn load(bytes: &[u8]) -> ShardState {
 }
 
 #[test]
-fn a_large_hash_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
+fn a_snapshot_stores_the_original_large_hash_in_bounded_pieces() {
     let mut keyspace = ShardState::new(7);
     set_fields(&mut keyspace, b"{t}large", 0, 40_000, b"before");
     set_fields(&mut keyspace, b"{t}other", 0, 20_000, b"before");
@@ -51,7 +51,7 @@ fn a_large_hash_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
         for key in [&b"{t}large"[..], b"{t}other"] {
             number = (number + 7919) % 80_000;
             set_fields(&mut keyspace, key, number, number + 1, b"after");
-            let removed = keyspace.change_hash(DB, key, Absent::Leave, |hash| {
+            let removed = keyspace.change_hash(DB, key, Absent::Skip, |hash| {
                 hash.remove(&field((number + 17) % 40_000))
             });
             removed.expect("the key holds a hash");
@@ -98,7 +98,7 @@ fn a_copy_of_a_large_hash_is_its_own() {
     set_fields(&mut keyspace, b"from", 0, 20_000, b"before");
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
     set_fields(&mut keyspace, b"from", 0, 100, b"after");
-    let removed = keyspace.change_hash(DB, b"to", Absent::Leave, |hash| {
+    let removed = keyspace.change_hash(DB, b"to", Absent::Skip, |hash| {
         (100..200).all(|number| hash.remove(&field(number)))
     });
     assert_eq!(removed, Ok(Some(true)));
@@ -120,7 +120,7 @@ fn a_copy_of_a_large_hash_is_its_own() {
     );
 }
 
-/// Builds a hash at `key` of what it held and `fields` more, and stops at the end if told so.
+/// Rebuilds the hash at `key` with `fields` more fields, and returns an error at the end if `fails`.
 fn build(keyspace: &mut ShardState, fields: u32, fails: bool) -> Result<(), &'static str> {
     let expires_at = Some(Timestamp::from_millis(9));
     keyspace.put_hash(DB, b"key", expires_at, |hash| {
@@ -133,7 +133,7 @@ fn build(keyspace: &mut ShardState, fields: u32, fails: bool) -> Result<(), &'st
 }
 
 #[test]
-fn a_collection_that_is_built_takes_the_place_of_whatever_was_there_or_changes_nothing() {
+fn a_built_collection_replaces_any_value_or_changes_nothing() {
     for large in [false, true] {
         let fields = if large { 20_000 } else { 2 };
         let mut keyspace = ShardState::new(7);
@@ -162,7 +162,7 @@ fn a_collection_that_is_built_takes_the_place_of_whatever_was_there_or_changes_n
 }
 
 #[test]
-fn a_large_value_that_is_removed_is_left_to_whoever_takes_it() {
+fn the_caller_frees_a_removed_large_value() {
     let at = Timestamp::from_millis(5);
     let removals: [fn(&mut ShardState); 6] = [
         |keyspace| {
@@ -242,7 +242,7 @@ fn a_scan_of_a_hash_visits_what_stays_once() {
         if cursor == 0 {
             break;
         }
-        // The table is parted, then joined.
+        // The table is split, then merged.
         if calls < 50 {
             set_fields(
                 &mut keyspace,
@@ -252,7 +252,7 @@ fn a_scan_of_a_hash_visits_what_stays_once() {
                 b"goes",
             );
         } else {
-            let removed = keyspace.change_hash(DB, b"h", Absent::Leave, |hash| {
+            let removed = keyspace.change_hash(DB, b"h", Absent::Skip, |hash| {
                 for number in (calls - 49) * 10_000..(calls - 49) * 10_000 + 1000 {
                     hash.remove(&field(number));
                 }

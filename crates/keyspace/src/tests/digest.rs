@@ -1,4 +1,4 @@
-//! The digest of the state: what changes it, and what must not.
+//! Tests of which changes affect the state digest.
 
 use base::{Db, Timestamp};
 

@@ -27,7 +27,7 @@ fn change<R>(
     key: &[u8],
     change: impl FnOnce(&mut HashMut<'_>) -> R,
 ) -> R {
-    let changed = keyspace.change_hash(db(0), key, Absent::Make, change);
+    let changed = keyspace.change_hash(db(0), key, Absent::Create, change);
     changed.expect("it is a hash").expect("it is made")
 }
 
@@ -57,7 +57,7 @@ fn earliest(fields: &Fields) -> Option<Timestamp> {
     fields.values().filter_map(|(_, at)| *at).min()
 }
 
-/// All that is visible at the stamp. Every way to read a hash must agree.
+/// The hashes visible at the shard's time. All ways to read a hash must agree.
 fn visible(keyspace: &ShardState) -> Hashes {
     keyspace.check();
     let mut hashes = Hashes::new();
@@ -83,7 +83,7 @@ fn visible(keyspace: &ShardState) -> Hashes {
     hashes
 }
 
-/// What an export of a snapshot sees.
+/// The hashes that an export of a snapshot contains.
 fn exported(snapshot: &[u8]) -> Hashes {
     let (mut hashes, mut announced) = (Hashes::new(), BTreeMap::new());
     let scanned = scan_snapshot(Cursor::new(snapshot), &mut |scanned| {
@@ -166,14 +166,14 @@ fn apply(keyspace: &mut ShardState, ((db, key), operation): &Step) -> bool {
     };
     match operation {
         Operation::Set(field, value, expiry) => {
-            return change(Absent::Make, &|hash| {
+            return change(Absent::Create, &|hash| {
                 !hash.set_with_expiry(field, value, *expiry)
             });
         }
         Operation::SetExpiry(field, at) => {
-            return change(Absent::Leave, &|hash| hash.set_expiry(field, *at));
+            return change(Absent::Skip, &|hash| hash.set_expiry(field, *at));
         }
-        Operation::Remove(field) => return change(Absent::Leave, &|hash| hash.remove(field)),
+        Operation::Remove(field) => return change(Absent::Skip, &|hash| hash.remove(field)),
         Operation::Rename(to) => return keyspace.rename(*db, key, to),
         Operation::Copy(to_db, to) => return keyspace.copy(*db, key, *to_db, to),
         Operation::Swap(other) => keyspace.swap_dbs(*db, *other),

@@ -34,18 +34,18 @@ static ORIGINAL: LazyLock<(Vec<Vec<u8>>, Arc<MemoryStore>)> = LazyLock::new(|| {
         );
         state.set(DB, &[number / 5], text, Expiry::Clear);
         state
-            .change_hash(DB, &[b'h', number / 4], Absent::Make, |it| {
+            .change_hash(DB, &[b'h', number / 4], Absent::Create, |it| {
                 it.set(text, text)
             })
             .ok();
         state
-            .change_list(DB, b"l", Absent::Make, |it| it.push(End::Tail, &[text]))
+            .change_list(DB, b"l", Absent::Create, |it| it.push(End::Tail, &[text]))
             .ok();
         let append = |it: &mut super::api::StreamMut<'_>| {
             it.append(id, &[text, text]);
             it.delete(StreamId { ms: 2, seq: 0 })
         };
-        state.change_stream(DB, b"x", Absent::Make, append).ok();
+        state.change_stream(DB, b"x", Absent::Create, append).ok();
     }
     let bytes = snapshot(&mut state);
     let (mut blocks, mut rest) = (vec![bytes[..28].to_vec()], &bytes[32..]);
@@ -100,10 +100,10 @@ pub(super) fn check(edits: &[u8]) -> Option<bool> {
         }
     });
     state
-        .change_list(DB, b"l", Absent::Leave, |it| it.remove(1..it.len()))
+        .change_list(DB, b"l", Absent::Skip, |it| it.remove(1..it.len()))
         .ok();
     state
-        .change_stream(DB, b"x", Absent::Leave, |it| {
+        .change_stream(DB, b"x", Absent::Skip, |it| {
             it.trim(Trim::MaxLen(2), TrimWork::Exact)
         })
         .ok();

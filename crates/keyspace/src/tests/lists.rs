@@ -1,4 +1,4 @@
-//! Lists against the simplest list there is, and what large ones cost.
+//! Tests of lists against a reference model, and of the cost of large lists.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
@@ -12,7 +12,7 @@ use crate::{Absent, Encoding, End, Entry, Limits, List, ListMut, ShardState, Sna
 const DB: Db = Db::new(0);
 const KEY: &[u8] = b"list";
 
-/// A change; places are taken modulo the length.
+/// A change to a list. Indices are taken modulo the length.
 #[derive(Clone, Debug)]
 enum Change {
     Push(End, Vec<Vec<u8>>),
@@ -23,13 +23,13 @@ enum Change {
     RemoveEqual(Vec<u8>, End, usize),
     /// Another limit holds from here on.
     Limit(i32),
-    /// A snapshot begins, and is written and loaded at the next change but this many.
+    /// Begins a snapshot, which is written and loaded after this many more changes.
     Snapshot(usize),
 }
 
 fn element() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
-        // Few, so that equal ones meet.
+        // Use few values, so that duplicates occur.
         6 => (0..6_u8).prop_map(|number| number.to_string().into_bytes()),
         6 => (0..40_usize).prop_map(|len| vec![b'e'; len]),
         3 => (0..700_usize).prop_map(|len| vec![b'l'; len]),
@@ -67,8 +67,8 @@ impl Change {
                 return 0;
             }
             Change::Snapshot(_) => return 0,
-            Change::Push(..) | Change::Insert(..) => Absent::Make,
-            _ => Absent::Leave,
+            Change::Push(..) | Change::Insert(..) => Absent::Create,
+            _ => Absent::Skip,
         };
         let changed = keyspace.change_list(DB, KEY, absent, |list| {
             result = self.apply_to(list);
@@ -175,7 +175,7 @@ fn elements(keyspace: &ShardState) -> VecDeque<Vec<u8>> {
     elements
 }
 
-/// All that a replica could tell: encoding and bytes.
+/// The replicated state of the list: its encoding and bytes.
 fn state(keyspace: &ShardState) -> Option<(Encoding, Vec<u8>)> {
     let mut bytes = Vec::new();
     let entry = entry(keyspace)?;
@@ -236,7 +236,7 @@ proptest! {
                 restored.check();
                 prop_assert_eq!(&state(&restored), before);
                 if *before == state(&keyspace) {
-                    // It goes on as if it had never been a snapshot.
+                    // The restored keyspace must behave like the original.
                     keyspace = restored;
                 }
                 snapshot = None;
@@ -269,12 +269,12 @@ proptest! {
 }
 
 fn push(keyspace: &mut ShardState, end: End, elements: &[&[u8]]) {
-    let pushed = keyspace.change_list(DB, KEY, Absent::Make, |list| list.push(end, elements));
+    let pushed = keyspace.change_list(DB, KEY, Absent::Create, |list| list.push(end, elements));
     pushed.expect("the key holds a list");
 }
 
 fn change_it<R>(keyspace: &mut ShardState, change: impl FnOnce(&mut ListMut<'_>) -> R) -> R {
-    let changed = keyspace.change_list(DB, KEY, Absent::Leave, change);
+    let changed = keyspace.change_list(DB, KEY, Absent::Skip, change);
     changed.expect("the key holds a list").expect("it is there")
 }
 
@@ -290,7 +290,7 @@ fn encoding(keyspace: &ShardState) -> Encoding {
 
 #[test]
 fn a_list_leaves_its_packed_form_where_redis_would() {
-    // 7 bytes of ends in Redis, and 2 beside those of each element; what is to come counts without these.
+    // Redis counts 7 bytes of overhead per listpack and 2 per stored element, but no overhead for the elements being added.
     let mut keyspace = with_limit(-1);
     push(&mut keyspace, End::Tail, &[&[b'x'; 2000]]);
     push(&mut keyspace, End::Tail, &[&[b'x'; 4096 - 7 - 2004]]);
@@ -301,7 +301,7 @@ fn a_list_leaves_its_packed_form_where_redis_would() {
     push(&mut keyspace, End::Tail, &[&[b'x'; 2000]]);
     push(&mut keyspace, End::Tail, &[&[b'x'; 4096 - 7 - 2003]]);
     assert_eq!(encoding(&keyspace), Encoding::Quicklist);
-    // Elements that come together are judged together.
+    // Elements pushed together are checked against the limit together.
     let mut keyspace = with_limit(3);
     push(&mut keyspace, End::Head, &[b"1", b"2", b"3"]);
     assert_eq!(encoding(&keyspace), Encoding::Listpack);
@@ -350,8 +350,8 @@ fn a_list_that_has_shrunk_to_half_of_a_part_is_packed_again() {
 
 #[test]
 fn a_hundred_thousand_elements_take_no_more_than_in_redis() {
-    // What Redis 7 takes: nodes of 32 bytes with runs of up to 8 KiB, in which an element of 12 bytes takes
-    // 14; it begins a new run where 8 bytes more than the element would go beyond.
+    // The memory in Redis 7: 32-byte nodes with listpacks of up to 8 KiB, in which a 12-byte element takes 14 bytes. Redis starts a new
+    // listpack if the element plus 8 bytes would not fit.
     let (mut in_redis, mut run) = (0, 8192);
     for _ in 0..100_000 {
         if run + 12 + 8 > 8192 {
@@ -372,7 +372,7 @@ fn a_hundred_thousand_elements_take_no_more_than_in_redis() {
         keyspace.check();
         let bytes = entry(&keyspace).expect("it is there").memory_bytes();
         assert!(bytes <= in_redis, "{bytes} against {in_redis}");
-        // Emptied, it gives all back.
+        // An emptied list releases its memory.
         while list(&keyspace).len() > 2 {
             change_it(&mut keyspace, |list| list.pop(end));
         }
@@ -420,8 +420,8 @@ fn a_change_during_a_snapshot_copies_a_part_alone() {
 
 #[test]
 fn damaged_pieces_are_refused() {
-    let mut elements = crate::types::elements::Elements::default();
-    let run = crate::types::packed::pack([&b"a"[..], b"b"]);
+    let mut elements = crate::values::elements::Elements::default();
+    let run = crate::values::packed::pack([&b"a"[..], b"b"]);
     let whole = [&[run.len() as u8], &run[..]].concat();
     assert!(elements.read_piece(&whole, &mut |_| None).is_ok());
     assert_eq!(elements.len(), 2);

@@ -3,6 +3,7 @@
 mod behaviour;
 mod cold_parts;
 mod collections;
+mod combining;
 mod digest;
 mod field_expiry;
 mod forgeries;

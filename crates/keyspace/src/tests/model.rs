@@ -1,4 +1,4 @@
-//! The keyspace as simple as can be, to compare with.
+//! A minimal reference model of the keyspace.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,7 +8,7 @@ use super::sorted_sets::members_of;
 use super::streams::Simple;
 use crate::{Encoding, End, Entry, Expiry, Kind, ShardState, WrongKind};
 
-/// What a key holds.
+/// The value of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Content {
     String(Vec<u8>),
@@ -80,7 +80,7 @@ impl Content {
     }
 }
 
-/// What a key holds, how, and until when.
+/// A key's value, encoding and expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Value {
     pub(super) content: Content,
@@ -98,7 +98,7 @@ impl Value {
     }
 }
 
-/// The encoding of a value, which for lists hangs on more than their content: the tests of lists look at it.
+/// The encoding of a value. For lists it also depends on the history, so the list tests check it separately.
 pub(super) fn encoding_of(entry: Entry<'_>) -> Encoding {
     match entry.kind() {
         Kind::List => Encoding::Listpack,
@@ -114,7 +114,7 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// What a keyspace shows of itself before `now`, the beginning of time.
+    /// Reads all entries of a keyspace at time zero, so that none counts as expired.
     pub(super) fn of(keyspace: &ShardState) -> Model {
         let mut map = BTreeMap::new();
         for db in Db::first(Db::COUNT_MAX) {
@@ -211,7 +211,7 @@ impl Model {
         Ok(len)
     }
 
-    /// Sets a field, or removes it; whether there was one.
+    /// Sets or removes a field. Returns whether it existed.
     pub(super) fn set_field(
         &mut self,
         db: Db,
@@ -244,7 +244,7 @@ impl Model {
         Ok(old.is_some())
     }
 
-    /// Adds a member, or removes it; whether it was there.
+    /// Adds or removes a member. Returns whether it existed.
     pub(super) fn set_member(
         &mut self,
         db: Db,
@@ -287,7 +287,7 @@ impl Model {
         Ok(was_in)
     }
 
-    /// Puts an element at an end of a list, or takes one there; how many are left.
+    /// Pushes or pops an element at one end of a list. Returns the new length.
     pub(super) fn change_end(
         &mut self,
         db: Db,
@@ -388,7 +388,7 @@ impl Model {
         due.len()
     }
 
-    /// Asserts that a keyspace shows just this.
+    /// Asserts that the keyspace has exactly the model's content.
     pub(super) fn assert_shown_by(&self, keyspace: &ShardState) {
         keyspace.check();
         assert_eq!(&Model::of(keyspace), self);

@@ -9,7 +9,7 @@ use super::sorted_sets::{SortedSetChange, sorted_set_change};
 use super::streams::{StreamChange, stream_change};
 use crate::{Absent, End, Expiry, ShardState, WrongKind};
 
-/// One operation, on one of few keys so that they meet.
+/// One operation. There are few keys, so that operations interact.
 #[derive(Clone, Debug)]
 pub(super) enum Operation {
     Set(Db, Key, Bytes, Expiry),
@@ -41,7 +41,7 @@ pub(super) enum Operation {
 pub(super) struct Key(pub(super) u8);
 
 impl Key {
-    /// Keys of all lengths around which entries differ; one in three shares a slot with others.
+    /// The key's bytes. Lengths cover every entry layout, and one key in three shares a slot with others.
     pub(super) fn bytes(self) -> Vec<u8> {
         let number = self.0;
         match number % 12 {
@@ -67,7 +67,7 @@ impl Field {
     }
 }
 
-/// Numbers from one on that a set may have, of all widths; or one word.
+/// Consecutive integers of all intset widths, or one word.
 fn members(first: Field, count: u8) -> Vec<Vec<u8>> {
     if count == 0 {
         let mut word = first.bytes();
@@ -120,7 +120,7 @@ fn bytes() -> impl Strategy<Value = Bytes> {
     (any::<u8>(), len).prop_map(|(byte, len)| Bytes(byte, len))
 }
 
-/// Time comes to about 40 in the course of a test, so that many keys expire in it, some together.
+/// A test's time reaches about 40, so many keys expire during it, some at the same time.
 fn at() -> impl Strategy<Value = Timestamp> {
     prop_oneof![
         20 => (0..50_u64).prop_map(Timestamp::from_millis),
@@ -176,7 +176,7 @@ pub(super) fn operations(max: usize) -> impl Strategy<Value = Vec<Operation>> {
 }
 
 impl Operation {
-    /// Applies the operation; its outcome as a number.
+    /// Applies the operation, and returns its outcome as a number.
     pub(super) fn apply(&self, keyspace: &mut ShardState) -> usize {
         match *self {
             Operation::Set(db, key, value, expiry) => {
@@ -190,13 +190,13 @@ impl Operation {
                 number(keyspace.set_range(db, &key.bytes(), offset, &bytes.bytes()))
             }
             Operation::SetField(db, key, field, value) => {
-                let set = keyspace.change_hash(db, &key.bytes(), Absent::Make, |hash| {
+                let set = keyspace.change_hash(db, &key.bytes(), Absent::Create, |hash| {
                     !hash.set(&field.bytes(), &value.bytes())
                 });
                 number(set.map(|was_there| usize::from(was_there == Some(true))))
             }
             Operation::RemoveField(db, key, field) => {
-                let removed = keyspace.change_hash(db, &key.bytes(), Absent::Leave, |hash| {
+                let removed = keyspace.change_hash(db, &key.bytes(), Absent::Skip, |hash| {
                     hash.remove(&field.bytes())
                 });
                 number(removed.map(|was_there| usize::from(was_there == Some(true))))
@@ -205,14 +205,14 @@ impl Operation {
                 number(change.apply(keyspace, db, &key.bytes()))
             }
             Operation::Push(db, key, end, element) => {
-                let pushed = keyspace.change_list(db, &key.bytes(), Absent::Make, |list| {
+                let pushed = keyspace.change_list(db, &key.bytes(), Absent::Create, |list| {
                     list.push(end, &[&element.bytes()]);
                     list.len()
                 });
                 number(pushed.map(|len| len.expect("an absent list is made")))
             }
             Operation::Pop(db, key, end) => {
-                let popped = keyspace.change_list(db, &key.bytes(), Absent::Leave, |list| {
+                let popped = keyspace.change_list(db, &key.bytes(), Absent::Skip, |list| {
                     list.pop(end).expect("no list is empty");
                     list.len()
                 });
@@ -221,7 +221,7 @@ impl Operation {
             Operation::Stream(db, key, change) => number(change.apply(keyspace, db, &key.bytes())),
             Operation::Remove(db, key) => usize::from(keyspace.remove(db, &key.bytes())),
             Operation::AddMembers(db, key, first, count) => {
-                let added = keyspace.change_members(db, &key.bytes(), Absent::Make, |set| {
+                let added = keyspace.change_members(db, &key.bytes(), Absent::Create, |set| {
                     let members = members(first, count);
                     members.iter().filter(|member| set.add(member)).count()
                 });
@@ -230,7 +230,7 @@ impl Operation {
             Operation::RemoveMember(db, key, first, a_number) => {
                 let member = members(first, u8::from(a_number) * 9).remove(0);
                 let removed = keyspace
-                    .change_members(db, &key.bytes(), Absent::Leave, |set| set.remove(&member));
+                    .change_members(db, &key.bytes(), Absent::Skip, |set| set.remove(&member));
                 number(removed.map(|was_there| usize::from(was_there == Some(true))))
             }
             Operation::SetExpiry(db, key, at) => {

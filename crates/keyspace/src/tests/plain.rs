@@ -30,10 +30,10 @@ fn snapshots() -> (Vec<u8>, PlainSnapshot<Cursor<Vec<u8>>>, Arc<MemoryStore>) {
             &value,
             Expiry::Clear,
         );
-        let list = state.change_list(db, b"list", Absent::Make, |it| {
+        let list = state.change_list(db, b"list", Absent::Create, |it| {
             it.push(End::Tail, &[&value]);
         });
-        let stream = state.change_stream(db, b"stream", Absent::Make, |it| {
+        let stream = state.change_stream(db, b"stream", Absent::Create, |it| {
             it.append(id, &[b"f", &value[..5000]]);
         });
         assert!(list.is_ok() && stream.is_ok());

@@ -1,11 +1,14 @@
-//! Snapshots: what they hold, and what a loader makes of damaged ones.
+//! Tests of snapshot content, and of loading damaged snapshots.
 
 use base::{Db, Timestamp};
 use proptest::prelude::*;
 
 use super::model::Model;
 use super::operations::{Operation, operations};
-use crate::snapshot::encoding::{CRC_BYTES, OPTIONAL, SLICE_BYTES, StreamHeader};
+use crate::codec::SLICE_BYTES;
+use crate::snapshot_format::CRC_BYTES;
+use crate::snapshot_format::OPTIONAL;
+use crate::snapshot_format::StreamHeader;
 use crate::{Absent, Expiry, ShardState, SnapshotError, SnapshotLoader};
 
 pub(super) fn whole_snapshot(keyspace: &mut ShardState) -> Vec<u8> {
@@ -24,7 +27,7 @@ pub(super) fn load(bytes: &[u8], chunk: usize) -> Result<ShardState, SnapshotErr
 }
 
 pub(super) fn fill_hash(keyspace: &mut ShardState, key: &[u8], fields: u64, value: &[u8]) {
-    let filled = keyspace.change_hash(Db::default(), key, Absent::Make, |hash| {
+    let filled = keyspace.change_hash(Db::default(), key, Absent::Create, |hash| {
         for number in 0..fields {
             hash.set(format!("field:{number}").as_bytes(), value);
         }
@@ -64,8 +67,7 @@ pub(super) fn sample(keys: u64) -> ShardState {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// The same operations on two keyspaces, one of them through a snapshot that was taken bit by
-    /// bit while they went on.
+    /// Applies the same operations to two keyspaces, one of which is restored from a snapshot taken while they ran.
     #[test]
     fn a_snapshot_is_of_its_beginning_and_changes_nothing(
         before in operations(100),
@@ -135,6 +137,17 @@ proptest! {
 }
 
 #[test]
+fn a_snapshot_keeps_the_sizes_of_recent_replies() {
+    let mut state = sample(3);
+    for bytes in [1 << 20, 10, 2 << 20, 0] {
+        state.recent_replies.push(bytes, 9);
+    }
+    let loaded = load(&whole_snapshot(&mut state), 7).unwrap();
+    let totals = [1, 2, 3, 4].map(|entries| loaded.recent_replies.bytes(entries) >> 20);
+    assert_eq!(totals, [0, 2, 2, 3]);
+}
+
+#[test]
 fn the_bytes_depend_neither_on_steps_nor_on_history() {
     let mut keyspace = sample(3000);
     let expected = whole_snapshot(&mut keyspace);
@@ -156,7 +169,7 @@ fn the_bytes_depend_neither_on_steps_nor_on_history() {
 }
 
 #[test]
-fn a_snapshot_that_is_cut_anywhere_is_refused() {
+fn a_snapshot_truncated_anywhere_is_refused() {
     let bytes = whole_snapshot(&mut sample(30));
     for end in 0..bytes.len() {
         assert_eq!(
@@ -200,7 +213,7 @@ fn parts(bytes: &[u8]) -> Vec<usize> {
     let mut at = ends[0];
     while at < bytes.len() {
         let body = u32::from_le_bytes(bytes[at + 8..at + 12].try_into().expect("four bytes"));
-        at += if bytes[at] == crate::snapshot::encoding::END {
+        at += if bytes[at] == crate::snapshot_format::END {
             16
         } else {
             20 + body as usize
@@ -321,7 +334,7 @@ fn a_snapshot_that_cannot_be_is_refused_though_its_checksums_match() {
 }
 
 #[test]
-fn what_a_later_minor_version_adds_is_passed_over() {
+fn slices_of_a_later_minor_version_are_skipped() {
     let mut keyspace = sample(200);
     let bytes = whole_snapshot(&mut keyspace);
     let later = forged(&bytes, |parts| {
@@ -342,7 +355,7 @@ fn entries_out_of_order_are_refused() {
     for key in ["{t}a", "{t}b"] {
         keyspace.set(Db::default(), key.as_bytes(), b"value", Expiry::Clear);
     }
-    // Both entries take as many bytes.
+    // Both entries have the same size.
     let swapped = forged(&whole_snapshot(&mut keyspace), |parts| {
         let body_end = parts[3].len() - 4;
         let body = &mut parts[3][16..body_end];
@@ -363,7 +376,7 @@ fn entries_out_of_order_are_refused() {
 }
 
 #[test]
-fn a_key_that_stands_twice_is_refused() {
+fn a_duplicate_key_is_refused() {
     let mut keyspace = ShardState::new(42);
     keyspace.set(Db::default(), b"key", b"value", Expiry::Clear);
     let bytes = whole_snapshot(&mut keyspace);
@@ -385,7 +398,7 @@ fn a_key_that_stands_twice_is_refused() {
 }
 
 #[test]
-fn a_loader_allocates_nothing_for_what_is_only_announced() {
+fn a_loader_does_not_allocate_for_declared_lengths() {
     let mut keyspace = ShardState::new(42);
     keyspace.set(Db::default(), b"key", b"value", Expiry::Clear);
     let bytes = whole_snapshot(&mut keyspace);
@@ -435,7 +448,7 @@ fn a_flush_during_a_snapshot_takes_nothing_from_it() {
 }
 
 #[test]
-fn what_an_abandoned_snapshot_kept_is_freed_bit_by_bit() {
+fn the_data_of_an_abandoned_snapshot_is_freed_incrementally() {
     let mut keyspace = ShardState::new(1);
     for number in 0..20_000 {
         let key = format!("{{t}}{number}");
@@ -507,7 +520,7 @@ fn a_slot_that_grows_and_shrinks_during_its_snapshot_is_written_as_it_was() {
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1);
             let key = key(state >> 33);
-            // It grows to twice its size, then shrinks to little, so that it is parted and joined.
+            // The table doubles and then shrinks, so that it is split and merged.
             if step % 300 < 100 || state >> 60 == 0 {
                 keyspace.set(db, key.as_bytes(), b"new", Expiry::Clear);
             } else {

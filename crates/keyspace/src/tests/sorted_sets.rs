@@ -1,4 +1,4 @@
-//! Sorted sets, small and large: their forms, what they cost, and their way through snapshots.
+//! Tests of the encodings, memory use and snapshots of sorted sets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -8,7 +8,9 @@ use proptest::prelude::*;
 
 use super::model::{Content, Model, Value};
 use super::operations::{Field, field};
-use crate::types::packed::{self, Element, pack};
+use crate::values::packed;
+use crate::values::packed::Element;
+use crate::values::packed::pack;
 use crate::{Absent, Encoding, Kind, ShardState, SnapshotLoader, SortedSet, WrongKind};
 
 const DB: Db = Db::new(0);
@@ -18,11 +20,11 @@ const DB: Db = Db::new(0);
 pub(super) enum SortedSetChange {
     Set(Field, f64),
     Remove(Field),
-    /// So many from a rank on.
+    /// Removes a number of members, starting at a rank.
     RemoveRanks(usize, usize),
 }
 
-/// Whole and broken ones, some of them equal, both zeros, those at the ends, and one whose bytes are digits.
+/// Integers and fractions, duplicates, both zeros, the extremes, and a score whose bytes are digits.
 fn score() -> impl Strategy<Value = f64> {
     prop_oneof![
         6 => (-3..4_i32).prop_map(f64::from),
@@ -52,8 +54,8 @@ impl SortedSetChange {
         key: &[u8],
     ) -> Result<usize, WrongKind> {
         let absent = match self {
-            SortedSetChange::Set(..) => Absent::Make,
-            _ => Absent::Leave,
+            SortedSetChange::Set(..) => Absent::Create,
+            _ => Absent::Skip,
         };
         let done = keyspace.change_sorted_set(db, key, absent, |set| match self {
             SortedSetChange::Set(member, score) => {
@@ -92,7 +94,7 @@ impl SortedSetChange {
 }
 
 impl Model {
-    /// Gives a member a score, or removes it; whether there was one.
+    /// Sets a member's score, or removes the member. Returns whether it existed.
     fn set_score(
         &mut self,
         db: Db,
@@ -122,7 +124,7 @@ impl Model {
         })
     }
 
-    /// Removes the members with these ranks, as far as there are any; how many.
+    /// Removes the existing members with these ranks, and returns their number.
     fn remove_ranks(
         &mut self,
         db: Db,
@@ -169,7 +171,7 @@ impl Model {
     }
 }
 
-/// The members of a sorted set, which it tells in one order by all of its means.
+/// The members of a sorted set. Asserts that all accessors agree on their order.
 pub(super) fn members_of(set: SortedSet<'_>) -> BTreeMap<Vec<u8>, u64> {
     let mut members: Vec<(f64, Vec<u8>)> = Vec::new();
     set.for_each(0..set.len(), false, &mut |member, score| {
@@ -205,13 +207,13 @@ fn member(number: u32) -> Vec<u8> {
     format!("member:{number:06}").into_bytes()
 }
 
-/// A score without order among those of other numbers.
+/// A pseudo-random score for a number.
 fn score_of(number: u32) -> f64 {
     f64::from(number.wrapping_mul(2_654_435_761) >> 12) / 4.0
 }
 
 fn add(keyspace: &mut ShardState, key: &[u8], numbers: Range<u32>, extra: f64) {
-    let changed = keyspace.change_sorted_set(DB, key, Absent::Make, |set| {
+    let changed = keyspace.change_sorted_set(DB, key, Absent::Create, |set| {
         for number in numbers {
             set.set(&member(number), score_of(number) + extra);
         }
@@ -241,7 +243,7 @@ fn a_set_leaves_its_packed_form_at_the_thresholds_and_never_returns() {
     assert_eq!(encoding(&keyspace, b"many"), Encoding::Listpack);
     add(&mut keyspace, b"many", 128..129, 0.0);
     assert_eq!(encoding(&keyspace, b"many"), Encoding::Skiplist);
-    let removed = keyspace.change_sorted_set(DB, b"many", Absent::Leave, |set| {
+    let removed = keyspace.change_sorted_set(DB, b"many", Absent::Skip, |set| {
         set.remove_ranks(1..129);
         set.len()
     });
@@ -251,8 +253,9 @@ fn a_set_leaves_its_packed_form_at_the_thresholds_and_never_returns() {
         (b"short", 64, Encoding::Listpack),
         (b"large", 65, Encoding::Skiplist),
     ] {
-        let set =
-            keyspace.change_sorted_set(DB, key, Absent::Make, |set| set.set(&vec![b'x'; len], 1.0));
+        let set = keyspace.change_sorted_set(DB, key, Absent::Create, |set| {
+            set.set(&vec![b'x'; len], 1.0)
+        });
         assert_eq!(set, Ok(Some(None)));
         assert_eq!(encoding(&keyspace, key), expected);
     }
@@ -260,7 +263,7 @@ fn a_set_leaves_its_packed_form_at_the_thresholds_and_never_returns() {
 }
 
 #[test]
-fn a_large_set_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
+fn a_snapshot_stores_the_original_large_set_in_bounded_pieces() {
     let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"{t}large", 0..40_000, 0.0);
     add(&mut keyspace, b"{t}other", 0..20_000, 0.0);
@@ -279,7 +282,7 @@ fn a_large_set_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
         for key in [&b"{t}large"[..], b"{t}other"] {
             number = (number + 7919) % 80_000;
             add(&mut keyspace, key, number..number + 3, 0.5);
-            let removed = keyspace.change_sorted_set(DB, key, Absent::Leave, |set| {
+            let removed = keyspace.change_sorted_set(DB, key, Absent::Skip, |set| {
                 set.remove(&member((number + 17) % 40_000));
                 let rank = number as usize % set.len();
                 set.remove_ranks(rank..set.len().min(rank + 5));
@@ -299,19 +302,19 @@ fn a_large_set_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
 }
 
 #[test]
-fn the_bytes_of_a_snapshot_say_nothing_of_the_past() {
+fn the_bytes_of_a_snapshot_do_not_depend_on_the_history() {
     let mut snapshots = [false, true].map(|with_detours| {
         let mut keyspace = ShardState::new(7);
         if with_detours {
             add(&mut keyspace, b"key", 5000..9000, 0.0);
             add(&mut keyspace, b"key", 0..3000, 7.0);
         }
-        // Versions count the changes, so there are as many on both ways.
+        // Versions count changes, so both paths must make the same number of them.
         for _ in 0..if with_detours { 1 } else { 3 } {
             keyspace.set(DB, b"other", b"", crate::Expiry::Clear);
         }
         add(&mut keyspace, b"key", 0..5000, 0.0);
-        let removed = keyspace.change_sorted_set(DB, b"key", Absent::Leave, |set| {
+        let removed = keyspace.change_sorted_set(DB, b"key", Absent::Skip, |set| {
             for number in 5000..9000 {
                 set.remove(&member(number));
             }
@@ -332,7 +335,7 @@ fn a_copy_of_a_large_set_is_its_own() {
     add(&mut keyspace, b"from", 0..20_000, 0.0);
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
     add(&mut keyspace, b"from", 0..100, 0.5);
-    let removed = keyspace.change_sorted_set(DB, b"to", Absent::Leave, |set| {
+    let removed = keyspace.change_sorted_set(DB, b"to", Absent::Skip, |set| {
         set.remove_ranks(0..15_000);
     });
     removed.expect("the key holds a sorted set");
@@ -358,7 +361,7 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_set_alone() {
     );
 }
 
-/// `MEMORY USAGE` of Redis 7.0 tells 26.1 and 103.8 bytes for each of these members.
+/// `MEMORY USAGE` of Redis 7.0 reports 26.1 and 103.8 bytes for each of these members.
 #[test]
 fn sets_take_less_than_in_redis() {
     for (count, most) in [(100, 26.1), (100_000, 64.0)] {
@@ -435,7 +438,7 @@ fn only_runs_that_are_sorted_sets_are_taken_from_outside() {
 fn a_score_whose_bytes_are_digits_is_no_number() {
     let mut keyspace = ShardState::new(7);
     let digits = f64::from_le_bytes(*b"12345678");
-    let set = keyspace.change_sorted_set(DB, b"key", Absent::Make, |set| {
+    let set = keyspace.change_sorted_set(DB, b"key", Absent::Create, |set| {
         set.set(b"a", digits);
         set.score(b"a")
     });

@@ -1,4 +1,4 @@
-//! Streams: what they hold, what they cost, and their way through snapshots.
+//! Tests of the content, memory use and snapshots of streams.
 
 mod extensions;
 mod simple;
@@ -8,7 +8,7 @@ use std::ops::Range;
 use base::{Db, Timestamp};
 
 use super::model::Model;
-use crate::types::object::Object;
+use crate::values::object::Object;
 use crate::{
     Absent, Encoding, Kind, Limits, ShardState, SnapshotLoader, Stream, StreamId, Trim, TrimWork,
 };
@@ -26,7 +26,7 @@ fn id(number: u64) -> StreamId {
 
 /// Adds the entries of these numbers, in order.
 fn add(keyspace: &mut ShardState, key: &[u8], numbers: Range<u64>, value: &[u8]) {
-    let added = keyspace.change_stream(DB, key, Absent::Make, |stream| {
+    let added = keyspace.change_stream(DB, key, Absent::Create, |stream| {
         for number in numbers {
             let text = number.to_string();
             stream.append(
@@ -40,7 +40,7 @@ fn add(keyspace: &mut ShardState, key: &[u8], numbers: Range<u64>, value: &[u8])
 
 /// Makes a group, if it is not there, and delivers entries to a consumer.
 fn deliver(keyspace: &mut ShardState, key: &[u8], numbers: Range<u64>, consumer: &[u8]) {
-    let done = keyspace.change_stream(DB, key, Absent::Make, |stream| {
+    let done = keyspace.change_stream(DB, key, Absent::Create, |stream| {
         stream.make_group(b"group", StreamId::MIN, None);
         stream.change_group(b"group", |group| {
             group.see_consumer(consumer, Timestamp::from_millis(5));
@@ -73,7 +73,7 @@ fn load(bytes: &[u8]) -> ShardState {
 }
 
 #[test]
-fn a_large_stream_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
+fn a_snapshot_stores_the_original_large_stream_in_bounded_pieces() {
     let mut keyspace = ShardState::new(7);
     for key in [&b"{t}large"[..], b"{t}other"] {
         add(&mut keyspace, key, 0..30_000, b"before");
@@ -83,7 +83,7 @@ fn a_large_stream_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
     // Records that are longer than a piece, and a group of nothing but consumers.
     add(&mut keyspace, b"{t}large", 30_000..30_003, &[b'x'; 50_000]);
     let long = vec![b'n'; 40_000];
-    let made = keyspace.change_stream(DB, b"{t}other", Absent::Leave, |stream| {
+    let made = keyspace.change_stream(DB, b"{t}other", Absent::Skip, |stream| {
         stream.make_group(&long, id(7), Some(8));
         stream.change_group(&long, |group| {
             (0..2_000).all(|number: u32| {
@@ -106,7 +106,7 @@ fn a_large_stream_stands_in_bounded_pieces_as_it_was_when_the_snapshot_began() {
         steps += 1;
         for key in [&b"{t}large"[..], b"{t}other"] {
             number = (number + 7919) % 30_000;
-            let changed = keyspace.change_stream(DB, key, Absent::Leave, |stream| {
+            let changed = keyspace.change_stream(DB, key, Absent::Skip, |stream| {
                 stream.delete(id(number));
                 stream.trim(Trim::MaxLen(29_000 - steps), TrimWork::WholeNodes(0));
                 stream.change_group(b"group", |group| {
@@ -145,7 +145,7 @@ fn a_copy_of_a_stream_is_its_own() {
     deliver(&mut keyspace, b"from", 0..5_000, b"Alice");
     assert!(keyspace.copy(DB, b"from", DB, b"to"));
     add(&mut keyspace, b"from", 5_000..5_010, b"v");
-    let changed = keyspace.change_stream(DB, b"to", Absent::Leave, |stream| {
+    let changed = keyspace.change_stream(DB, b"to", Absent::Skip, |stream| {
         stream.trim(Trim::MaxLen(7), TrimWork::Exact);
         stream.change_group(b"group", |group| group.remove_consumer(b"Alice"))
     });
@@ -179,13 +179,13 @@ fn a_write_during_a_snapshot_copies_a_part_of_a_large_stream_alone() {
 fn a_stream_stays_when_it_is_emptied_and_keeps_what_it_counts() {
     let mut keyspace = ShardState::new(7);
     add(&mut keyspace, b"key", 0..300, b"v");
-    let trimmed = keyspace.change_stream(DB, b"key", Absent::Leave, |stream| {
+    let trimmed = keyspace.change_stream(DB, b"key", Absent::Skip, |stream| {
         stream.delete(id(150));
         stream.trim(Trim::MaxLen(0), TrimWork::Exact)
     });
     assert_eq!(trimmed, Ok(Some(299)));
     keyspace.check();
-    let made = keyspace.change_stream(DB, b"made", Absent::Make, |_| ());
+    let made = keyspace.change_stream(DB, b"made", Absent::Create, |_| ());
     assert_eq!(made, Ok(Some(())));
     let restored = load(&snapshot(&mut keyspace));
     for keyspace in [&keyspace, &restored] {
@@ -200,14 +200,14 @@ fn a_stream_stays_when_it_is_emptied_and_keeps_what_it_counts() {
     }
 }
 
-/// So many entries in each node are live, by what trimming whole nodes takes.
+/// The number of live entries in each node, measured by trimming whole nodes.
 fn live_of_nodes(keyspace: &mut ShardState, key: &[u8]) -> Vec<usize> {
     assert!(keyspace.copy(DB, key, DB, b"copy"));
-    let lens = keyspace.change_stream(DB, b"copy", Absent::Leave, |stream| {
+    let lens = keyspace.change_stream(DB, b"copy", Absent::Skip, |stream| {
         let mut lens = Vec::new();
         while !stream.is_empty() {
             let most = stream.len() as u64;
-            // One node goes at a time: the first, when what is left without it is asked for.
+            // Remove only the first node, by trimming to the length that remains without it.
             let left = (0..most).rev().find_map(|left| {
                 let taken = stream.trim(Trim::MaxLen(left), TrimWork::WholeNodes(0));
                 (taken > 0).then_some(taken)
@@ -227,13 +227,13 @@ fn nodes_end_at_the_thresholds_and_are_part_of_the_state() {
         ..Limits::default()
     });
     add(&mut keyspace, b"key", 0..23, b"v");
-    let deleted = keyspace.change_stream(DB, b"key", Absent::Leave, |stream| {
+    let deleted = keyspace.change_stream(DB, b"key", Absent::Skip, |stream| {
         [1, 6, 7, 22]
             .iter()
             .all(|number| stream.delete(id(*number)))
     });
     assert_eq!(deleted, Ok(Some(true)));
-    // What was deleted counts: the last node takes two more.
+    // Deleted entries count towards the limit, so the last node accepts only two more.
     add(&mut keyspace, b"key", 23..26, b"v");
     let mut restored = load(&snapshot(&mut keyspace));
     assert_eq!(live_of_nodes(&mut keyspace, b"key"), [4, 3, 5, 5, 4, 1]);
@@ -259,7 +259,7 @@ fn trimming_by_whole_nodes_keeps_to_its_bounds() {
     add(&mut keyspace, b"key", 0..1000, b"v");
     let trim = |keyspace: &mut ShardState, to, work| {
         let trimmed =
-            keyspace.change_stream(DB, b"key", Absent::Leave, |stream| stream.trim(to, work));
+            keyspace.change_stream(DB, b"key", Absent::Skip, |stream| stream.trim(to, work));
         trimmed.expect("it is a stream").expect("it is there")
     };
     let whole = TrimWork::WholeNodes;
@@ -309,11 +309,11 @@ fn records_of_a_stream_that_cannot_be_are_refused() {
         let mut changed = piece.clone();
         changed[at] ^= 1 << (at % 8);
         match read(&changed) {
-            // A value or a time may be another one; what the module states holds whatever it is.
+            // A value or a time may have changed, but the invariants must still hold.
             Ok(object) => object.check(keyspace.hasher),
             Err(_) => refused += 1,
         }
-        // Cut at the end of a record, it is a stream with less in it.
+        // A piece truncated at the end of a record is a valid, shorter stream.
         if let Ok(object) = read(&piece[..at]) {
             object.check(keyspace.hasher);
         }

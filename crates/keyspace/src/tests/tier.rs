@@ -5,8 +5,13 @@ use std::sync::Arc;
 use base::{Db, Timestamp};
 
 use super::snapshots::{sample, whole_snapshot};
+use crate::tier::Cursor;
+use crate::tier::Fetch;
+use crate::tier::Spill;
+use crate::tier::Store;
+use crate::tier::attempt;
+use crate::tier::take_damage;
 use crate::tier::testing::MemoryStore;
-use crate::tier::{Cursor, Fetch, Spill, Store, attempt, take_damage};
 use crate::{Expiry, ShardState, SnapshotLoader};
 
 const DB: Db = Db::new(0);
@@ -135,7 +140,7 @@ fn a_loader_spills_other_values_for_one_that_cannot_spill() {
         state.set(DB, &key.to_le_bytes(), VALUE, Expiry::Clear);
     }
     // Its slot is among the last in a snapshot.
-    let filled = state.change_hash(DB, b"a", crate::Absent::Make, |hash| {
+    let filled = state.change_hash(DB, b"a", crate::Absent::Create, |hash| {
         (0..1200_u32).for_each(|field| _ = hash.set(&field.to_le_bytes(), VALUE));
     });
     filled.unwrap();

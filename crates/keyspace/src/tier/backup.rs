@@ -1,12 +1,13 @@
-//! Takes back a command that has met a damaged part after its first change.
+//! Rolls back a command that has already changed a key when it finds that a part of a list or stream is unreadable on disk.
 //!
-//! The undo log cannot do that: budgets count it, so all replicas would have to open it.
+//! The undo log cannot be used for this. Its size counts against the memory budget, which must behave alike on all replicas, but only
+//! the replicas that have such parts on disk need a backup.
 
 use base::Db;
 
-use crate::Keyspace;
+use crate::entry::{Head, Item};
 use crate::events::EventMark;
-use crate::tables::entry::{Head, Item};
+use crate::keyspace::Keyspace;
 
 /// Copies of some keys, which share their parts with the originals.
 pub struct Backup<'a> {
@@ -33,7 +34,7 @@ impl<'a> Backup<'a> {
         }
     }
 
-    /// Puts them back, and drops the notifications since.
+    /// Restores the keys, and drops the notifications recorded since the backup.
     pub fn restore(self, keyspace: &mut Keyspace) {
         for (key, item) in self.keys {
             let Some(entry) = item.as_ref().map(Item::occupied) else {

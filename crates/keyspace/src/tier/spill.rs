@@ -1,7 +1,12 @@
 //! Moving values to the disk, and from one segment to another.
 //!
-//! A [`Spill`] is planned with the keyspace, written without it, and finished with it. It skips what has changed in between.
-//! Both kinds walk in the order of snapshots, so that reading all values later is a merge of a few sequential runs.
+//! A [`Spill`] has three phases. `plan` selects values while it holds the keyspace, `write` writes them without holding it, and `finish`
+//! takes it again to replace them with *stubs*, which hold their locations on disk. Values that changed in between are skipped. Keys are
+//! visited in the order in which snapshots write them, so reading all values later is mostly sequential.
+//!
+//! One *pass* over all keys takes many plans. A value is *hot* in memory and *cold* on disk. A read of a cold value leaves a *loaded
+//! copy* in memory, which a plan can drop without writing. Lists and streams spill by *parts*, each a group of consecutive elements, and
+//! a part's *rank* is its index.
 
 use std::cmp::Reverse;
 use std::io;
@@ -10,39 +15,36 @@ use std::sync::Arc;
 
 use base::{Db, Timestamp};
 
-use super::copies::Copies;
-use super::parts::{self, PartMoves};
-use super::{Extent, Parted, Spillable, Store, Stub};
-use crate::tables::entry::{Entry, Item};
-use crate::tables::places::Placed;
+use crate::disk::copies::Copies;
+use crate::disk::parts::{PLAN_BYTES, PartMoves};
+use crate::disk::{Cursor, Extent, PartedValue, Spillable, Store, parts};
+use crate::entry::{Entry, Item, Stub};
+use crate::keyspace::Keyspace;
+use crate::state::ShardState;
+use crate::tables::buckets::Bucket;
 use crate::tables::prefetch::LOOKAHEAD;
-use crate::types::object::Object;
-use crate::{Keyspace, ShardState};
+use crate::values::object::Object;
 
 /// A plan visits at most this many keys.
 const VISITS: usize = 2048;
-/// It compares at most this many values.
+/// A plan collects at most this many candidates for spilling, and then compares them by how recently they were used.
 const CANDIDATES: usize = 512;
-/// It takes no further value beyond this size.
-pub(super) const PLAN_BYTES: usize = 512 << 10;
-/// Unless it is urgent, it takes the coldest one of so many values.
+/// A plan that is not urgent selects only the least recently used of its candidates: one in this many.
 const SAMPLE: usize = 3;
-/// After a pass that could not free enough, the next one waits for growth by this fraction.
+/// If `relieve` could not free enough, it does nothing until the memory in use has grown by the amount that was then in use, divided by
+/// this.
 const FLOOR_DIVISOR: usize = 32;
-/// The first and the last part of a list or stream stay hot until it has been idle for this long, or for this many writes to others.
+/// The first and last part of a list or stream stay in memory until the value is idle. It is idle after `IDLE_SECONDS` without an
+/// access, or after `IDLE_WRITES` writes to other keys (`URGENT_IDLE_WRITES` in an urgent plan).
 const IDLE_SECONDS: u64 = 2;
 const IDLE_WRITES: u32 = 256;
 const URGENT_IDLE_WRITES: u32 = 16;
-/// Recent use protects neither a larger end nor more loaded copies of parts.
+/// A first or last part of this size may spill even if the value is not idle. Likewise, the loaded copies of a value's parts are
+/// dropped once they exceed this size, however recently they were used.
 const PROTECTED_BYTES: usize = 128 << 10;
 
-/// A position in a walk over all keys: database, slot, hash, and the rank of a part of that key. The default is the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cursor(usize, usize, u64, usize);
-
 impl Cursor {
-    /// Visits the next keys while `visit` returns true, and a bounded number of them. Returns true after the last key, and is at
-    /// the start again then.
+    /// Visits a bounded number of keys while `visit` returns true. After the last key, returns true and resets the cursor to the start.
     pub fn walk<'k>(
         &mut self,
         keyspace: &'k Keyspace,
@@ -59,7 +61,7 @@ impl Cursor {
                 let low = if slot.index() == first_slot { hash } else { 0 };
                 let items = || table.table.range(hasher, low, u64::MAX).map(|it| it.1);
                 let mut ahead = items();
-                ahead.by_ref().take(LOOKAHEAD).for_each(Placed::prefetch);
+                ahead.by_ref().take(LOOKAHEAD).for_each(Bucket::prefetch);
                 for item in items() {
                     ahead.next().inspect(|it| it.prefetch());
                     let entry = item.occupied();
@@ -75,13 +77,14 @@ impl Cursor {
         true
     }
 
-    /// The same, and it adds the `wanted` parts of lists and streams to a spill, among the ranks that `ranks_of` gives. It may stop
-    /// within such a value, which it visits after its last part.
+    /// Like [`Cursor::walk`], but also adds parts of lists and streams to `spill`: those within `ranks_of(value)` for which `wanted` is
+    /// true. The walk may stop in the middle of such a value and resume there later. `visit` is called for the value only after its
+    /// last part.
     fn walk_parts<'k>(
         &mut self,
         keyspace: &'k Keyspace,
         spill: &mut Spill,
-        ranks_of: impl Fn(&dyn Parted) -> Range<usize>,
+        ranks_of: impl Fn(&dyn PartedValue) -> Range<usize>,
         wanted: impl Fn(&dyn Spillable) -> bool,
         mut visit: impl FnMut(Db, Entry<'k>) -> bool,
     ) {
@@ -106,17 +109,17 @@ impl Cursor {
     }
 }
 
-/// See the module.
+/// A batch of values that is being written to a segment.
 #[derive(Default)]
 pub struct Spill {
     moves: Vec<Move>,
     parts: Vec<(Db, Box<[u8]>, PartMoves)>,
-    /// What was taken out of the keyspace. It is freed with the spill.
+    /// Data removed from the keyspace, freed when the spill is dropped.
     garbage: Vec<Item>,
     copies: Vec<Copies>,
     /// The memory that the plan has freed, or will free.
     pub freed_bytes: usize,
-    /// Whether its walk has passed the last key.
+    /// Whether the plan's walk has passed the last key.
     pub ends_pass: bool,
 }
 
@@ -124,12 +127,13 @@ struct Move {
     db: Db,
     key: Box<[u8]>,
     source: Source,
-    /// Once it is written.
+    /// Set once the value is written.
     target: Option<Extent>,
 }
 
 enum Source {
-    /// A copy of a hot entry, and the address of the original. Writing it may take the value out of the copy.
+    /// A copy of a hot entry, and the address of the original, by which `finish` checks that the key is unchanged. `write` may move the
+    /// bytes out of the copy, so only its metadata is valid afterwards.
     Hot(Item, usize),
     Cold(Extent),
 }
@@ -154,14 +158,14 @@ impl Move {
 }
 
 /// The ranks of the first and the last part, if they are hot.
-fn hot_ends(value: &dyn Parted) -> impl Iterator<Item = usize> {
+fn hot_ends(value: &dyn PartedValue) -> impl Iterator<Item = usize> {
     let len = value.parts_len();
     let ends = [0, len.saturating_sub(1)].into_iter().take(len);
     ends.filter(|rank| value.part(*rank).stub().is_none())
 }
 
-/// The ranks between them, unless all those parts are cold.
-fn hot_middle(value: &dyn Parted) -> Range<usize> {
+/// The ranks between the first and the last part; empty if all those parts are cold.
+fn hot_middle(value: &dyn PartedValue) -> Range<usize> {
     match value.parts_len() {
         len if len > value.cold().sums().count + hot_ends(value).count() => 1..len - 1,
         _ => 0..0,
@@ -169,20 +173,22 @@ fn hot_middle(value: &dyn Parted) -> Range<usize> {
 }
 
 impl Spill {
-    /// Takes the least recently used of the next values, or all of them if it `is_urgent`. Loaded copies are dropped at once.
-    /// The middle of a list or stream is always taken.
+    /// Walks over the next keys, and selects the least recently used of their values, or all of them if `is_urgent`. If a selected
+    /// value is on disk already, its loaded copy is dropped at once. The parts between the first and the last of a list or stream are
+    /// always selected.
     pub fn plan(state: &mut ShardState, now: Timestamp, is_urgent: bool) -> Spill {
         let mut spill = Spill::default();
         let min_bytes = state.tier.store.as_ref().and_then(|it| it.min_bytes());
         let sample = if is_urgent { 1 } else { SAMPLE };
-        let (mut hand, mut candidates, mut total) = (state.tier.hand, Vec::new(), 0);
-        // A rollback must find the parts that it changes in memory.
+        let (mut spill_cursor, mut candidates, mut total) =
+            (state.tier.spill_cursor, Vec::new(), 0);
+        // Parts must not spill while the undo log is open, because a rollback needs them in memory.
         let part_bytes = min_bytes.filter(|_| !state.undo.is_open());
-        let middle = |value: &dyn Parted| part_bytes.map_or(0..0, |_| hot_middle(value));
+        let middle = |value: &dyn PartedValue| part_bytes.map_or(0..0, |_| hot_middle(value));
         let wanted = |part: &dyn Spillable| {
             parts::is_worth_spilling(part) || part_bytes == Some(0) && part.stub().is_none()
         };
-        let ends = |entry: Entry<'_>, value: &dyn Parted| {
+        let ends = |entry: Entry<'_>, value: &dyn PartedValue| {
             let is_idle = entry.idle_seconds(now) >= IDLE_SECONDS
                 || state.versions.next().wrapping_sub(entry.version())
                     > if is_urgent {
@@ -206,7 +212,7 @@ impl Spill {
             moves
         };
         let mut loaded = Vec::new();
-        hand.walk_parts(state, &mut spill, middle, wanted, |db, entry| {
+        spill_cursor.walk_parts(state, &mut spill, middle, wanted, |db, entry| {
             let parted = entry.object().and_then(Object::parted);
             let bytes = match entry.stub() {
                 _ if parted.is_none() && state.is_kept(db, entry.key()) => None,
@@ -257,14 +263,16 @@ impl Spill {
         for (db, key) in loaded {
             reshape(state, db, &key, |item| spill.unload(item));
         }
-        // Unless it is urgent, it may have taken loaded copies in place of hot values.
+        // Track whether the bytes in memory that count as spillable (`hot`) can in fact spill. A plan that wrote nothing is no evidence
+        // that they cannot if it was not urgent and had candidates, since it may have selected only loaded copies; or if spilling parts
+        // was not allowed.
         let has_found = spill.has_writes() || !is_urgent && total > 0 || part_bytes.is_none();
         let (hot, may_find) = (state.tier_sums().hot, state.tier.kept.is_some());
         state
             .tier
-            .stuck
+            .unspillable
             .note(hot, has_found || may_find, spill.ends_pass);
-        state.tier.hand = hand;
+        state.tier.spill_cursor = spill_cursor;
         spill
     }
 
@@ -274,7 +282,7 @@ impl Spill {
         }
     }
 
-    /// Takes over the loaded copies of a value.
+    /// Moves the loaded copies of a value into this spill, to be freed when the spill is dropped.
     fn unload(&mut self, item: &mut Item) -> Option<()> {
         if let Some(stub) = item.stub_mut() {
             self.garbage.push(stub.cold.unload()?);
@@ -286,11 +294,13 @@ impl Spill {
         Some(())
     }
 
-    /// Takes the next values that are in [retiring](super::Segment::set_retiring) segments. A pass may miss what moves
-    /// behind the cursor meanwhile, by a rename or by pops.
+    /// Plans the compaction of segments: selects the next values in [retiring](crate::disk::Segment::set_retiring) segments, to be
+    /// written to another one. A pass may miss some: a rename can move a key behind the cursor, and pops can do the same to the parts
+    /// of a list.
     pub fn relocate(keyspace: &Keyspace, cursor: &mut Cursor) -> Spill {
         let (mut spill, mut bytes) = (Spill::default(), 0);
-        let ranks = |value: &dyn Parted| 0..value.parts_len() * usize::from(value.cold().any());
+        let ranks =
+            |value: &dyn PartedValue| 0..value.parts_len() * usize::from(value.cold().any());
         let wanted = |part: &dyn Spillable| {
             part.stub()
                 .is_some_and(|it| it.extent.segment.is_retiring())
@@ -311,18 +321,18 @@ impl Spill {
         !self.moves.is_empty() || !self.parts.is_empty()
     }
 
-    /// Writes the values, once. It blocks. A damaged value stays where it is.
+    /// Writes the values; call it once. Blocks. A damaged value stays where it is.
     pub fn write(&mut self, store: &dyn Store) -> io::Result<()> {
         self.write_with(|bytes| store.append(bytes))
     }
 
-    /// The same, with a function in place of [`Store::append`].
+    /// Like [`Spill::write`], with a function instead of [`Store::append`].
     pub fn write_with(
         &mut self,
-        append: impl FnOnce(&[u8]) -> io::Result<(Arc<super::Segment>, u32)>,
+        append: impl FnOnce(&[u8]) -> io::Result<(Arc<crate::disk::Segment>, u32)>,
     ) -> io::Result<()> {
         let (mut bytes, mut ranges) = (Vec::new(), Vec::<Range<usize>>::new());
-        // The bytes of the first value become the buffer, so that a large one is not copied again.
+        // Put a large value first: the first value's allocation is reused as the write buffer, so it is not copied.
         if let Some(at) = self.moves.iter().position(Move::is_large) {
             self.moves[..=at].rotate_right(1);
         }
@@ -372,8 +382,8 @@ impl Spill {
         Ok(())
     }
 
-    /// Replaces the written values with their stubs. The state must have the store that it had for the plan. Drop the spill
-    /// afterwards, without holding the keyspace.
+    /// Replaces the written values with their stubs. `state` must still use the same `Store` as when the spill was planned. Drop the
+    /// spill afterwards, without holding the keyspace, because that frees the values.
     pub fn finish(&mut self, state: &mut ShardState) {
         let (hasher, may_freeze) = (state.hasher, !state.undo.is_open());
         for (db, key, moves) in &mut self.parts {
@@ -391,7 +401,7 @@ impl Spill {
                     let is_same = entry.address() == *address
                         && entry.version() == copy.occupied().version()
                         && entry.stub().is_none();
-                    let stub = is_same.then(|| Stub::of(entry, target, hasher))?;
+                    let stub = is_same.then(|| entry.stub_for(target, hasher))?;
                     Some(item.freeze(stub))
                 }
                 Source::Cold(extent) => {
@@ -420,8 +430,8 @@ fn reshape<R>(
 }
 
 impl ShardState {
-    /// Spills as much as the [store asks for](Store::excess_bytes), as far as possible. It blocks, so it is for those who keep the
-    /// keyspace from the background task for long: loaders, replays and jobs.
+    /// Spills as much as the [store asks for](Store::excess_bytes), if possible. Blocks on the disk. It is meant for callers that hold
+    /// the state for so long that the background spill task cannot run: loaders, replays and worker threads.
     #[inline]
     pub fn relieve(&mut self) -> io::Result<()> {
         match self.tier.store.clone() {
@@ -430,15 +440,17 @@ impl ShardState {
         }
     }
 
-    /// A command of a job or a replay is about to load these values. The first large one does not spill until another takes its
-    /// place or it is [released](ShardState::release_kept). Otherwise each of a series of small commands would load it and spill it again.
+    /// Call before a command on a worker thread or in a replay loads these keys. The first large value among them is kept from spilling
+    /// until a later call keeps another or it is [released](ShardState::release_kept). Otherwise each of a series of small commands
+    /// would load and spill it again.
     pub fn keep_in_memory<'a>(&mut self, db: Db, mut keys: impl Iterator<Item = &'a [u8]>) {
         let bytes = |key| self.entry(db, key).and_then(|it| it.spillable_bytes());
         if let Some(key) = keys.find(|key| bytes(key).is_some_and(|it| it >= PLAN_BYTES))
             && !self.is_kept(db, key)
         {
             let had_one = self.tier.kept.replace((db, key.into())).is_some();
-            // The store reports a failure.
+            // The value that was kept before may spill now. A failure can be ignored here, because the store reports its own write
+            // errors.
             had_one.then(|| self.relieve().ok());
         }
     }
@@ -454,17 +466,18 @@ impl ShardState {
         (self.tier.kept.as_ref()).is_some_and(|it| it.0 == db && *it.1 == *key)
     }
 
-    /// The used memory without the kept value, which would be in memory during its command in any case.
+    /// The memory in use, without the value that `keep_in_memory` protects. A command needs that value in memory anyway, so other
+    /// values should not spill to make up for it.
     fn relievable_bytes(&self) -> usize {
         let kept = (self.tier.kept.as_ref()).and_then(|(db, key)| self.entry(*db, key));
         let whole = kept.filter(|it| it.spillable_bytes().is_some());
         (self.memory_used()).saturating_sub(whole.map_or(0, |it| it.memory_bytes()))
     }
 
-    /// For a state outside a node, after each replayed entry.
+    /// Checks a state that is rebuilt by replaying a log outside a running node, as in a restore. Call it after each entry.
     ///
     /// # Errors
-    /// An entry has met a damaged value, or the state fits neither into memory nor on the disk.
+    /// If an entry needed a damaged value, or the state fits neither in memory nor on disk.
     pub fn check_replay(&self) -> io::Result<()> {
         if let Some(damage) = &self.tier.damage {
             return Err(io::Error::other(format!(
@@ -475,7 +488,7 @@ impl ShardState {
         (self.tier.store.as_ref()).map_or(Ok(()), |it| it.admit(self.memory_used()))
     }
 
-    /// Also makes room for `more_bytes` that are not in the keyspace yet.
+    /// Like [`ShardState::relieve`], but also frees space for `more_bytes` that are not in the keyspace yet.
     pub(crate) fn relieve_to(&mut self, store: &dyn Store, more_bytes: usize) -> io::Result<()> {
         let used = self.relievable_bytes() + more_bytes;
         let (mut excess, mut passes) = (store.excess_bytes(used), 0);

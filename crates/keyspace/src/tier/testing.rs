@@ -1,15 +1,18 @@
 //! A store in memory, for tests.
 
-use std::io::{self, ErrorKind};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::io;
+use std::io::ErrorKind;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use base::lock;
 
-use super::{Counters, Segment, SegmentFile, SegmentId, Store};
-use crate::ShardState;
+use crate::disk::{Counters, Segment, SegmentFile, SegmentId, Store};
+use crate::state::ShardState;
 
-/// Makes every value cold at each [`ShardState::relieve`]. Each append is a segment.
+/// A store whose segments are in memory. Unless it has a memory target, each [`ShardState::relieve`] spills every value that can spill.
+/// Each append creates a segment.
 #[derive(Default)]
 pub struct MemoryStore {
     counters: Arc<Counters>,
@@ -33,7 +36,8 @@ impl MemoryStore {
         store
     }
 
-    /// One that spills only beyond a memory target, and admits a quarter more.
+    /// A store that asks for spills only while the state uses more than `bytes`, and refuses to load a state that exceeds `bytes` by
+    /// more than a quarter.
     pub fn with_target(bytes: usize) -> Arc<MemoryStore> {
         Arc::new(MemoryStore {
             target_bytes: Some(bytes),
@@ -62,7 +66,7 @@ impl MemoryStore {
         self.disk.damaged_below.store(below, Relaxed);
     }
 
-    /// The same for the segments that exist now.
+    /// Makes each read of a currently existing segment flip a bit.
     pub fn damage_existing(&self) {
         (self.disk.damaged_below).store(lock(&self.segments).len(), Relaxed);
     }

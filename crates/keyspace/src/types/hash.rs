@@ -1,68 +1,34 @@
 //! Hashes: fields, each with a value and an optional expiry.
 //!
-//! A small one is packed, field and value in turn, in the order in which the fields came; a large one is a table
-//! in the order of the fields' hashes. The first field expiry changes the encoding for good: a small hash becomes
-//! [`triples`], and a large one gets an index of its expiries.
+//! A small hash is packed as alternating fields and values, in insertion order. A large hash is a table in hash order. The first field
+//! expiry changes the encoding permanently: a small hash becomes [`triples`] of field, value and expiry, and a large hash gets an index
+//! of its expiries.
 //!
 //! An expired field stays stored until it is swept or overwritten, but no view shows or counts it.
 
-pub(crate) mod expiry;
-pub(crate) mod triples;
 mod write;
 
 use base::Timestamp;
 
-use crate::tables::entry::Entry;
+use crate::entry::Entry;
+use crate::entry::hash_form::Form;
+use crate::tables::buckets::Bucket;
 use crate::tables::hasher::Hasher;
-use crate::tables::places::Placed;
-use crate::types::member::Member;
-use crate::types::members::{Members, scan_table};
-use crate::types::object::Object;
-use crate::types::packed::{Element, Encoded, Packed};
-use crate::types::value::Encoding;
+use crate::values::member::Member;
+use crate::values::members::scan_table;
+use crate::values::packed::{Element, Encoded, Packed};
+use crate::values::triples::{self, Pair};
 
 pub use write::HashMut;
+pub(crate) use write::most_packed;
 
-/// A hash as it is at one time, to be read. That of a live key is never empty.
+/// A read-only view of a hash at one point in time. The hash of a live key is never empty.
 #[derive(Clone, Copy)]
 pub struct Hash<'k> {
     form: Form<'k>,
     hasher: Hasher,
     now: Timestamp,
 }
-
-#[derive(Clone, Copy)]
-enum Form<'k> {
-    Pairs(Packed<'k>),
-    Triples(Packed<'k>),
-    Table(&'k Members),
-}
-
-impl<'k> Form<'k> {
-    #[inline]
-    fn of(entry: Entry<'k>) -> Form<'k> {
-        if let Some(Object::Members(members)) = entry.object() {
-            return Form::Table(members);
-        }
-        let packed = Packed::new(entry.run().expect("a small hash is packed"));
-        match entry.may_have_field_expiry() {
-            true => Form::Triples(packed),
-            false => Form::Pairs(packed),
-        }
-    }
-
-    /// The number of stored fields, expired or not.
-    fn len(self) -> usize {
-        match self {
-            Form::Pairs(packed) => packed.len() / 2,
-            Form::Triples(packed) => packed.len() / 3,
-            Form::Table(members) => members.len(),
-        }
-    }
-}
-
-/// A field and its value.
-pub type Pair<'k> = (Element<'k>, Element<'k>);
 
 fn pair(member: &Member) -> Pair<'_> {
     (Element::Bytes(member.key()), Element::Bytes(member.value()))
@@ -78,13 +44,13 @@ impl<'k> Hash<'k> {
         expires_at.is_none_or(|at| at > self.now)
     }
 
-    /// How many fields it has.
+    /// The number of live fields.
     #[expect(clippy::len_without_is_empty, reason = "a hash is never empty")]
     pub fn len(&self) -> usize {
         self.form.len() - self.expired_len()
     }
 
-    /// How many expired fields await the sweep. Walks pass over them.
+    /// The number of expired fields that are not swept yet. Iteration skips them.
     pub fn expired_len(&self) -> usize {
         match self.form {
             Form::Pairs(_) => 0,
@@ -95,7 +61,7 @@ impl<'k> Hash<'k> {
         }
     }
 
-    /// The earliest expiry of a field; none if no field has one.
+    /// The earliest expiry of a live field; `None` if no field has one.
     pub fn earliest_expiry(&self) -> Option<Timestamp> {
         match self.form {
             Form::Pairs(_) => None,
@@ -133,12 +99,12 @@ impl<'k> Hash<'k> {
         self.is_live(stored.1).then_some(stored)
     }
 
-    /// Visits all fields with their values, in an order that is part of the state.
+    /// Visits all fields with their values, in the same order on all replicas.
     pub fn for_each(&self, visit: &mut dyn FnMut(Pair<'k>)) {
         self.for_each_with_expiry(|pair, _| visit(pair));
     }
 
-    /// The same, with the expiry of each field.
+    /// Like [`Hash::for_each`], with the expiry of each field.
     pub fn for_each_with_expiry(&self, mut visit: impl FnMut(Pair<'k>, Option<Timestamp>)) {
         match self.form {
             Form::Pairs(packed) => {
@@ -157,11 +123,11 @@ impl<'k> Hash<'k> {
         }
     }
 
-    /// The field of that number, with its value. Each field has one number: its place in the order, unless expired
-    /// fields await the sweep.
+    /// The field and value at `index`. Each live field has one index, which is its iteration position unless there are unswept expired
+    /// fields.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the index is out of bounds.
     pub fn nth(&self, index: usize) -> Pair<'k> {
         let at = |packed: Packed<'k>, element: usize| {
             let (field, next) = packed.at(packed.offset_of(element));
@@ -177,12 +143,12 @@ impl<'k> Hash<'k> {
         }
     }
 
-    /// The fields of those numbers, with their values. Different numbers give different fields.
+    /// The fields and values at `indices`. Different indices yield different fields.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If an index is out of bounds.
     pub fn each(&self, indices: &[usize]) -> Vec<Pair<'k>> {
-        // One walk over all costs as much as finding some of them by number.
+        // For many indices, one pass over all fields is cheaper than separate lookups.
         if indices.len() <= self.form.len() / self.expired_len().max(64) {
             return indices.iter().map(|&index| self.nth(index)).collect();
         }
@@ -191,8 +157,8 @@ impl<'k> Hash<'k> {
         indices.iter().map(|&index| pairs[index]).collect()
     }
 
-    /// Visits about `count` fields from a cursor on, and gives the cursor to go on from; 0 stands for the
-    /// start and for the end. A small hash is visited whole. Expired fields are passed over but count as work.
+    /// Visits about `count` fields from `cursor`, and returns the next cursor; 0 means both start and end. A small hash is visited in one
+    /// call. Expired fields are skipped but count as work.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Pair<'k>)) -> u64 {
         match self.form {
             Form::Pairs(_) | Form::Triples(_) => {
@@ -207,13 +173,5 @@ impl<'k> Hash<'k> {
                 })
             }
         }
-    }
-}
-
-impl Entry<'_> {
-    /// Whether it is a hash in an encoding with field expiries.
-    #[inline]
-    pub(crate) fn may_have_field_expiry(&self) -> bool {
-        self.encoding_number() >= Encoding::ListpackEx as u8
     }
 }

@@ -1,31 +1,22 @@
-//! Lists: elements in the order in which they were put.
+//! The read-only and mutable views of a list.
 //!
-//! A small one is one packed run; a large one is packed parts in a row (`elements`). It becomes large when it
-//! would exceed `list-max-listpack-size`, and small again when it has shrunk to one part of half that size.
+//! A small list is one packed run of bytes. A large list is a sequence of packed parts (`elements`). A list becomes large when it would
+//! exceed `list-max-listpack-size`, and small again when it has shrunk to one part of half that size.
 
 use std::ops::{ControlFlow, Range};
 
-use crate::tables::entry::Entry;
-use crate::tier::{Parted, Store};
+use crate::disk::{PartedValue, Store};
+use crate::entry::Entry;
 use crate::types::collection::ValueMut;
-use crate::types::elements::{Cut, Elements};
-use crate::types::limits::Limits;
-use crate::types::object::Object;
-use crate::types::packed::{Element, Encoded, Packed};
-use crate::types::part::PartLimit;
-use crate::types::value::Encoding;
-use crate::undo::edits::Edit;
+use crate::types::edits::Edit;
+use crate::values::elements::{Elements, End, Removal};
+use crate::values::kind::Encoding;
+use crate::values::limits::Limits;
+use crate::values::object::Object;
+use crate::values::packed::{Element, Encoded, Packed};
+use crate::values::part::PartLimit;
 
-/// One end of a list.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
-    /// Where the first element is; LEFT in Redis.
-    Head,
-    /// Where the last one is; RIGHT.
-    Tail,
-}
-
-/// A list, to be read. It is never empty.
+/// A read-only view of a list, which is never empty.
 #[derive(Clone, Copy)]
 pub struct List<'k>(Form<'k>);
 
@@ -43,7 +34,7 @@ impl<'k> List<'k> {
         })
     }
 
-    /// How many elements it has.
+    /// The number of elements.
     #[expect(clippy::len_without_is_empty, reason = "a list is never empty")]
     pub fn len(&self) -> usize {
         match self.0 {
@@ -52,7 +43,7 @@ impl<'k> List<'k> {
         }
     }
 
-    /// The element of that number, if there are so many.
+    /// The element at `index`; `None` if it is out of range.
     pub fn get(&self, index: usize) -> Option<Element<'k>> {
         if index >= self.len() {
             return None;
@@ -66,7 +57,7 @@ impl<'k> List<'k> {
     /// Visits the elements of a range, in order.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the range is out of bounds.
     pub fn range(&self, range: Range<usize>, visit: &mut dyn FnMut(Element<'k>)) {
         assert!(range.end <= self.len(), "the elements are there");
         if range.is_empty() {
@@ -80,14 +71,15 @@ impl<'k> List<'k> {
         }
     }
 
-    /// Notes for [read-ahead](crate::Entry::read_ahead) that a consumer reads on from that index.
+    /// Records that a client will continue reading at `index`, so that [read-ahead](crate::Entry::read_ahead) can fetch the following
+    /// parts from disk.
     pub fn note_consumer(&self, index: usize) {
         if let Form::Parts(elements) = self.0 {
             elements.note_consumer(index);
         }
     }
 
-    /// Visits all elements, without keeping cold ones in memory.
+    /// Visits all elements, without keeping those that it reads from disk in memory.
     pub fn scan(&self, visit: &mut dyn FnMut(Element<'_>)) {
         let mut all = |packed: Packed<'_>| visit_run(packed, 0..packed.len(), &mut |it| visit(it));
         match self.0 {
@@ -99,8 +91,8 @@ impl<'k> List<'k> {
         }
     }
 
-    /// A lower bound of the stored size of a range, which loads nothing; 0 if the whole list is within `small_bytes`. An element
-    /// is stored in at most 16 bytes more than its length.
+    /// A lower bound on the stored size of a range, computed without loading anything; 0 if the whole list is within `small_bytes`. An
+    /// element's stored size exceeds its length by at most 16 bytes.
     pub fn least_bytes(&self, range: Range<usize>, small_bytes: usize) -> usize {
         match self.0 {
             Form::Parts(elements) if elements.run_bytes > small_bytes => {
@@ -110,8 +102,7 @@ impl<'k> List<'k> {
         }
     }
 
-    /// Visits the numbers of the elements that are equal to one, from an end on, as far as `visit` wants to
-    /// go; of all elements, at most `most` are looked at.
+    /// Visits the indices of the elements equal to `sought`, starting at one end, until `visit` breaks. Compares at most `most` elements.
     pub fn positions(
         &self,
         sought: &[u8],
@@ -144,7 +135,8 @@ impl<'k> List<'k> {
     }
 }
 
-/// Loading the [cold parts](crate::tier) for a change. Each method returns false if they are too many.
+/// These methods load the [cold parts](crate::tier) that a command will need from disk, before it runs. The `warm` methods return false
+/// if that would load too much; the command must then run on a thread that may block.
 impl<'k> List<'k> {
     fn cold(&self) -> Option<&'k Elements> {
         match self.0 {
@@ -153,39 +145,41 @@ impl<'k> List<'k> {
         }
     }
 
-    /// For reading a range, or trimming up to it.
+    /// Loads the parts needed to read a range, or to trim up to it.
     pub fn warm(&self, range: Range<usize>) -> bool {
         self.cold().is_none_or(|it| it.warm(range, 0))
     }
 
-    /// For any change.
+    /// Loads all parts, for an arbitrary change.
     pub fn warm_all(&self) -> bool {
         self.cold().is_none_or(Elements::warm_all)
     }
 
-    /// For [`ListMut::set`].
+    /// Loads the parts that [`ListMut::set`] needs.
     pub fn warm_set(&self, index: usize) -> bool {
         self.cold().is_none_or(|it| it.warm(index..index + 1, 1))
     }
 
-    /// For [`ListMut::push`].
+    /// Loads the part that [`ListMut::push`] needs.
     pub fn warm_push(&self, end: End, limits: &Limits) -> bool {
         self.cold()
             .is_none_or(|it| it.warm_push(end, PartLimit::of(limits)))
     }
 
-    /// For reading and removing that many elements at an end.
+    /// Loads the parts needed to read and remove `count` elements at one end.
     pub fn warm_pop(&self, end: End, count: usize) -> bool {
         self.cold().is_none_or(|it| it.warm_pop(end, count))
     }
 
-    /// For finding `count` such elements, and inserting or removing at each. A search in vain loads a bounded amount.
+    /// Loads the parts needed to find `count` elements equal to `sought`, and to insert or remove an element at each of them. If the
+    /// matches are not near the end `from`, gives up after loading a bounded amount.
     pub fn warm_search(&self, sought: &[u8], from: End, count: usize) -> bool {
         self.cold()
             .is_none_or(|it| it.warm_all() || it.warm_search(&Encoded::of(sought), from, count))
     }
 
-    /// Whether it has cold parts, and that search ends near its start without a load.
+    /// Whether the list has parts on disk, but a search from the end `from` finds its `count` matches nearby, in parts that are in
+    /// memory.
     pub fn is_warm_for(&self, sought: &[u8], from: End, count: usize) -> bool {
         self.cold().is_some_and(|it| {
             it.parts_to(&Encoded::of(sought), from, count, false)
@@ -224,7 +218,7 @@ fn from_head(
     }
 }
 
-/// The runs come from behind.
+/// Searches from the tail. `runs` must be in reverse order.
 fn from_tail(
     runs: impl IntoIterator<Item = impl AsRef<[u8]>>,
     sought: &Encoded<'_>,
@@ -250,26 +244,26 @@ fn from_tail(
 }
 
 /// A list that is being changed; see [`change_list`](crate::Keyspace::change_list).
-pub struct ListMut<'a>(pub(super) ValueMut<'a>);
+pub struct ListMut<'a>(pub(crate) ValueMut<'a>);
 
 impl ListMut<'_> {
     fn read(&self) -> List<'_> {
         List::of(self.0.entry())
     }
 
-    /// How many elements it has.
+    /// The number of elements.
     pub fn len(&self) -> usize {
         self.read().len()
     }
 
-    /// Whether it has none. If so at the end, the key is removed.
+    /// Whether the list has no elements. If it is empty after the change, the key is removed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Puts elements at an end, one after another: the last of them ends up outermost.
+    /// Pushes elements to one end in order, so that the last one ends up outermost.
     pub fn push(&mut self, end: End, elements: &[&[u8]]) {
-        let limit = self.make_room(end, elements);
+        let limit = self.unpack_if_needed(end, elements);
         if let Some(list) = self.parts_mut() {
             for element in elements {
                 list.push(end, &Encoded::of(element), limit);
@@ -293,7 +287,7 @@ impl ListMut<'_> {
         self.0.edit(offset..offset, 0, &bytes, elements.len());
     }
 
-    /// Takes the element at an end.
+    /// Removes and returns the element at one end.
     pub fn pop(&mut self, end: End) -> Option<Vec<u8>> {
         let popped = match self.parts_mut() {
             Some(list) => {
@@ -319,16 +313,16 @@ impl ListMut<'_> {
                 Some(element)
             }
         };
-        self.settle();
+        self.repack_if_small();
         popped
     }
 
-    /// Puts an element in the place of another one.
+    /// Replaces the element at `index`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the index is out of bounds.
     pub fn set(&mut self, index: usize, element: &[u8]) {
-        let limit = self.make_room(End::Tail, &[element]);
+        let limit = self.unpack_if_needed(End::Tail, &[element]);
         let element = Encoded::of(element);
         self.save_parts(index, index);
         if let Some(list) = self.parts_mut() {
@@ -341,15 +335,15 @@ impl ListMut<'_> {
             element.push(&mut bytes);
             self.0.edit(start..end, 1, &bytes, 1);
         }
-        self.settle();
+        self.repack_if_small();
     }
 
-    /// Puts an element before the one of that number, or behind all of them.
+    /// Inserts an element before `index`, or at the tail if `index` is the length.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the index is out of bounds.
     pub fn insert(&mut self, index: usize, element: &[u8]) {
-        let limit = self.make_room(End::Tail, &[element]);
+        let limit = self.unpack_if_needed(End::Tail, &[element]);
         let element = Encoded::of(element);
         self.save_parts(index, index);
         if let Some(list) = self.parts_mut() {
@@ -370,7 +364,7 @@ impl ListMut<'_> {
     /// Removes the elements of a range.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the range is out of bounds.
     pub fn remove(&mut self, range: Range<usize>) {
         assert!(range.end <= self.len(), "the elements are there");
         if range.is_empty() {
@@ -390,11 +384,11 @@ impl ListMut<'_> {
             };
             self.0.edit(start..end, range.len(), &[], 0);
         }
-        self.settle();
+        self.repack_if_small();
     }
 
-    /// Removes elements that are equal to one, at most that many, the first ones from an end on; how many.
-    /// With a `store`, it blocks to spill the cold parts again that it has changed.
+    /// Removes up to `most` elements equal to `sought`, starting at one end, and returns their number. Parts on disk are loaded to be
+    /// modified. If `store` is given, they are spilled to it again along the way, which blocks.
     pub fn remove_equal(
         &mut self,
         sought: &[u8],
@@ -404,20 +398,21 @@ impl ListMut<'_> {
     ) -> usize {
         let limit = PartLimit::of(self.0.limits);
         let sought = Encoded::of(sought);
-        // It may join any two parts.
+        // Save the whole list, because the removal may merge any two parts.
         self.0.save_whole();
         let removed = if let Some(list) = self.parts_mut() {
             list.remove_equal(&sought, from, most, limit, store)
         } else {
             let packed = self.0.packed();
             let end = packed.end();
-            let Some(cut) = Cut::equal(packed, &sought, from, most) else {
+            let Some(removal) = Removal::equal(packed, &sought, from, most) else {
                 return 0;
             };
-            self.0.edit(cut.start..end, cut.removed, &cut.rest, 0);
-            cut.removed
+            self.0
+                .edit(removal.start..end, removal.removed, &removal.rest, 0);
+            removal.removed
         };
-        self.settle();
+        self.repack_if_small();
         removed
     }
 
@@ -436,9 +431,8 @@ impl ListMut<'_> {
         }
     }
 
-    /// Makes parts of a packed list that may not take these elements more, at that end as far as is known;
-    /// what parts may hold.
-    fn make_room(&mut self, end: End, elements: &[&[u8]]) -> PartLimit {
+    /// Converts a packed list to parts if adding `elements` at `end` would exceed the packed limit. Returns the size limit of a part.
+    fn unpack_if_needed(&mut self, end: End, elements: &[&[u8]]) -> PartLimit {
         let limit = PartLimit::of(self.0.limits);
         if let Some(run) = self.0.run() {
             let bytes = elements.iter().map(|element| element.len()).sum();
@@ -450,8 +444,8 @@ impl ListMut<'_> {
         limit
     }
 
-    /// Makes one run of parts that have become few elements.
-    fn settle(&mut self) {
+    /// Converts the list back to the packed form if it has become small enough.
+    fn repack_if_small(&mut self) {
         let limit = PartLimit::of(self.0.limits);
         if let Some(list) = self.parts_mut()
             && let Some(part) = list.packable_part(limit)

@@ -1,21 +1,21 @@
-//! Sets: different members.
+//! The read-only and mutable views of a set.
 //!
-//! A small one of whole numbers is an ordered run of them, another small one is packed in the order in which the
-//! members came, and a large one is a table in the order of the members' hashes.
+//! A small set of integers is a sorted array. Any other small set is packed in insertion order. A large set is a table in hash order.
 
-use crate::tables::entry::Entry;
+use crate::entry::Entry;
+use crate::tables::buckets::Bucket;
 use crate::tables::hasher::Hasher;
-use crate::tables::places::Placed;
 use crate::tables::prefetch::LOOKAHEAD;
 use crate::types::collection::ValueMut;
-use crate::types::intset::{self, Intset};
-use crate::types::limits::Limits;
-use crate::types::members::{Members, scan_table};
-use crate::types::object::Object;
-use crate::types::packed::{self, Element, Encoded, Packed, number_of};
-use crate::types::value::Encoding;
+use crate::values::intset::Intset;
+use crate::values::kind::Encoding;
+use crate::values::limits::Limits;
+use crate::values::members::{Members, scan_table};
+use crate::values::object::Object;
+use crate::values::packed::{Element, Encoded, Packed, number_of};
+use crate::values::{intset, packed};
 
-/// A set, to be read. It is never empty.
+/// A read-only view of a set, which is never empty.
 #[derive(Clone, Copy)]
 pub struct Set<'k> {
     form: Form<'k>,
@@ -40,7 +40,7 @@ impl<'k> Set<'k> {
         Set { form, hasher }
     }
 
-    /// How many members it has.
+    /// The number of members.
     #[expect(clippy::len_without_is_empty, reason = "a set is never empty")]
     pub fn len(&self) -> usize {
         match self.form {
@@ -50,7 +50,7 @@ impl<'k> Set<'k> {
         }
     }
 
-    /// Whether it has this member.
+    /// Whether the set contains `member`.
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.form {
             Form::Numbers(numbers) => {
@@ -61,7 +61,21 @@ impl<'k> Set<'k> {
         }
     }
 
-    /// Visits all members, in an order that is part of the state, until it is told to stop by `false`.
+    /// Like [`Set::contains`], but an integer is compared with those of an intset without printing it.
+    #[inline]
+    pub(crate) fn contains_element(&self, member: Element<'_>) -> bool {
+        match (self.form, member) {
+            (Form::Numbers(numbers), Element::Number(number)) => numbers.find(number).is_ok(),
+            _ => member.with_bytes(|member| self.contains(member)),
+        }
+    }
+
+    /// Whether the set has the `listpack` encoding.
+    pub(crate) fn is_packed(&self) -> bool {
+        matches!(self.form, Form::Packed(_))
+    }
+
+    /// Visits the members, in the same order on all replicas, until `visit` returns false.
     pub fn visit(&self, visit: &mut dyn FnMut(Element<'k>) -> bool) {
         match self.form {
             Form::Numbers(numbers) => numbers.iter().map(Element::Number).all(visit),
@@ -78,7 +92,7 @@ impl<'k> Set<'k> {
         };
     }
 
-    /// Visits all members, in an order that is part of the state.
+    /// Visits all members, in the same order on all replicas.
     pub fn for_each(&self, visit: &mut dyn FnMut(Element<'k>)) {
         self.visit(&mut |member| {
             visit(member);
@@ -86,10 +100,10 @@ impl<'k> Set<'k> {
         });
     }
 
-    /// The member of that number in the order.
+    /// The member at `index` in iteration order.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the index is out of bounds.
     pub fn nth(&self, index: usize) -> Element<'k> {
         match self.form {
             Form::Numbers(numbers) => Element::Number(numbers.get(index)),
@@ -100,12 +114,12 @@ impl<'k> Set<'k> {
         }
     }
 
-    /// The members of those numbers.
+    /// The members at `indices`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If an index is out of bounds.
     pub fn each(&self, indices: &[usize]) -> Vec<Element<'k>> {
-        // One walk over all costs as much as finding some of them by number.
+        // For many indices, one pass over all members is cheaper than separate lookups.
         if indices.len() <= self.len() / 64 {
             return indices.iter().map(|&index| self.nth(index)).collect();
         }
@@ -114,8 +128,8 @@ impl<'k> Set<'k> {
         indices.iter().map(|&index| all[index]).collect()
     }
 
-    /// Visits about `count` members from a cursor on, and gives the cursor to go on from; 0 stands for the
-    /// start and for the end. A small set is visited whole.
+    /// Visits about `count` members from `cursor`, and returns the next cursor; 0 means both start and end. A small set is visited in one
+    /// call.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Element<'k>)) -> u64 {
         match self.form {
             Form::Table(members) => {
@@ -132,15 +146,15 @@ impl<'k> Set<'k> {
 }
 
 /// A set that is being changed; see [`change_members`](crate::Keyspace::change_members).
-pub struct SetMut<'a>(pub(super) ValueMut<'a>);
+pub struct SetMut<'a>(pub(crate) ValueMut<'a>);
 
 impl SetMut<'_> {
-    /// How many members it has.
+    /// The number of members.
     pub fn len(&self) -> usize {
         self.read().len()
     }
 
-    /// Whether it has none. If so at the end, the key is removed.
+    /// Whether the set has no members. If it is empty after the change, the key is removed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -149,8 +163,8 @@ impl SetMut<'_> {
         Set::of(self.0.entry(), self.0.hasher)
     }
 
-    /// Prepares for so many members that are to be added: if they are too many for a small set, it is made a large
-    /// one at once.
+    /// Prepares to add `count` members, of which `first` is the first. If they are too many for a small set, converts it to a table at
+    /// once.
     pub fn expect(&mut self, count: usize, first: &[u8]) {
         let limits = self.0.limits;
         let numbers = match self.0.encoding() {
@@ -168,7 +182,12 @@ impl SetMut<'_> {
         }
     }
 
-    /// Whether a small set may have so many members.
+    /// Whether the set is a table, whose order does not depend on the order in which members are added.
+    pub fn is_table(&self) -> bool {
+        self.0.run().is_none()
+    }
+
+    /// Whether a packed set may have `count` members.
     pub fn could_pack(&self, count: usize) -> bool {
         count <= most_packed(self.0.limits)
     }
@@ -181,13 +200,13 @@ impl SetMut<'_> {
             && self.is_empty()
             && most_numbers(self.0.limits) > 0
         {
-            self.0.set_run(Encoding::Intset, intset::NOTHING);
+            self.0.set_run(Encoding::Intset, intset::EMPTY);
         }
         if self.0.encoding() == Encoding::Intset {
             if let Some(number) = number {
                 return self.add_number(number);
             }
-            self.leave_numbers(member);
+            self.convert_intset(member);
         }
         if self.0.encoding() == Encoding::Listpack {
             let packed = self.0.packed();
@@ -238,8 +257,8 @@ impl SetMut<'_> {
         true
     }
 
-    /// Makes a set of numbers one of anything, to which `member` is to be added.
-    fn leave_numbers(&mut self, member: &[u8]) {
+    /// Converts an intset to a general encoding, before `member` is added.
+    fn convert_intset(&mut self, member: &[u8]) {
         let set = self.read();
         let most_bytes = self.0.limits.set_max_listpack_value;
         let longest = match set.len() {
@@ -247,7 +266,7 @@ impl SetMut<'_> {
             len => set.nth(0).len().max(set.nth(len - 1).len()),
         };
         if set.len() < most_packed(self.0.limits) && member.len().max(longest) <= most_bytes {
-            let mut run = packed::NOTHING.to_vec();
+            let mut run = packed::EMPTY.to_vec();
             set.for_each(&mut |number| {
                 if let Element::Number(number) = number {
                     Encoded::of_number(number).push(&mut run);
@@ -290,10 +309,10 @@ impl SetMut<'_> {
         }
     }
 
-    /// Makes it a table with room for so many members.
-    fn unpack(&mut self, room: usize) {
+    /// Converts the set to a table with capacity for `capacity` members.
+    fn unpack(&mut self, capacity: usize) {
         let mut members = Members::default();
-        members.reserve(room);
+        members.reserve(capacity);
         let set = self.read();
         set.for_each(&mut |member| {
             member.with_bytes(|member| members.insert(set.hasher, member, b""));
@@ -303,15 +322,15 @@ impl SetMut<'_> {
     }
 }
 
-/// So many members may be packed.
-fn most_packed(limits: &Limits) -> usize {
+/// The maximum number of members in a packed set.
+pub(super) fn most_packed(limits: &Limits) -> usize {
     limits
         .set_max_listpack_entries
         .min(Limits::PACKED_ELEMENTS_MAX)
 }
 
-/// So many numbers may stand in a run.
-fn most_numbers(limits: &Limits) -> usize {
+/// The maximum number of members in an intset.
+pub(super) fn most_numbers(limits: &Limits) -> usize {
     limits
         .set_max_intset_entries
         .min(Limits::PACKED_ELEMENTS_MAX)

@@ -1,26 +1,26 @@
-//! Sorted sets: members, each with a score, in the order of scores, and of bytes among equal ones.
+//! Sorted sets: members ordered by score, and by their bytes if the scores are equal.
 //!
-//! A small one is packed, member and score in turn, in that order; a large one is a table beside a tree. No score is
-//! NaN. A score is packed as a whole number if it is one that a double holds exactly (so -0 becomes 0, as in Redis), else as the 8 bytes of the double;
-//! should these be the digits of a number, a zero follows, or they would be packed as that number.
+//! A small sorted set is packed as alternating members and scores, in sorted order. A large one has a table and a tree. No score is NaN. A
+//! score is packed as an integer if it is one that a double holds exactly (so -0 becomes 0, as in Redis), and otherwise as the 8 bytes of
+//! the double. If those bytes happen to be decimal digits, a zero byte is appended so that they are not packed as an integer.
 
-use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::tables::entry::Entry;
+use crate::entry::Entry;
+use crate::tables::buckets::Bucket;
 use crate::tables::hasher::Hasher;
-use crate::tables::places::Placed;
 use crate::tables::prefetch::LOOKAHEAD;
 use crate::types::collection::ValueMut;
-use crate::types::limits::Limits;
-use crate::types::members::scan_table;
-use crate::types::object::Object;
-use crate::types::packed::{Element, Encoded, Packed, number_of};
-use crate::types::ranking::{Ranked, Ranking, compare};
-use crate::types::value::Encoding;
-use crate::undo::edits::Edit;
+use crate::types::edits::Edit;
+use crate::values::kind::Encoding;
+use crate::values::limits::Limits;
+use crate::values::members::scan_table;
+use crate::values::object::Object;
+use crate::values::packed::{Element, Encoded, Packed};
+use crate::values::ranking::{Ranked, Ranking};
+use crate::values::scores::{insertion_offset, pairs, push_score, score_of};
 
-/// A sorted set, to be read. It is never empty.
+/// A read-only view of a sorted set, which is never empty.
 #[derive(Clone, Copy)]
 pub struct SortedSet<'k> {
     form: Form<'k>,
@@ -33,86 +33,8 @@ enum Form<'k> {
     Ranking(&'k Ranking),
 }
 
-/// Before more members than this are removed, the undo log may save the whole set instead of each.
+/// When more members than this are removed, the undo log may save the whole set instead of each member.
 const MANY_RANKS: usize = 64;
-
-/// Up to this all whole numbers are doubles.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
-
-/// Appends a score as it is packed.
-fn push_score(score: f64, out: &mut Vec<u8>) {
-    assert!(!score.is_nan(), "no score is NaN");
-    let is_whole = score.trunc() == score && score.abs() <= EXACT_MAX;
-    if is_whole {
-        Encoded::of_number(score as i64).push(out);
-        return;
-    }
-    let mut bytes = [0; 9];
-    bytes[..8].copy_from_slice(&score.to_le_bytes());
-    let len = if number_of(&bytes[..8]).is_some() {
-        9
-    } else {
-        8
-    };
-    Encoded::of(&bytes[..len]).push(out);
-}
-
-/// The score that an element is; none if it is not one as [`push_score`] writes it.
-fn read_score(element: Element<'_>) -> Option<f64> {
-    match element {
-        Element::Number(number) => Some(number as f64),
-        Element::Bytes(bytes) => Some(f64::from_le_bytes(*bytes.first_chunk()?)),
-    }
-}
-
-fn score_of(element: Element<'_>) -> f64 {
-    read_score(element).expect("a packed score is one")
-}
-
-/// Whether these elements are a sorted set as this module packs one.
-pub(crate) fn is_sorted_set(packed: Packed<'_>) -> bool {
-    let mut last: Option<(f64, Element<'_>)> = None;
-    let mut members = std::collections::BTreeSet::new();
-    let mut again = Vec::new();
-    let mut elements = packed.iter();
-    while let Some((_, member)) = elements.next() {
-        let Some((at, element)) = elements.next() else {
-            return false;
-        };
-        let Some(score) = read_score(element).filter(|score| !score.is_nan()) else {
-            return false;
-        };
-        again.clear();
-        push_score(score, &mut again);
-        let in_order = last.is_none_or(|(last_score, last)| {
-            compare_elements(last_score, last, score, member) == Ordering::Less
-        });
-        if !in_order || !packed.stands_at(at, &again) || !members.insert(member.to_bytes()) {
-            return false;
-        }
-        last = Some((score, member));
-    }
-    packed.len() > 0
-}
-
-fn compare_elements(
-    score: f64,
-    member: Element<'_>,
-    other_score: f64,
-    other: Element<'_>,
-) -> Ordering {
-    member.with_bytes(|member| other.with_bytes(|other| compare(score, member, other_score, other)))
-}
-
-/// Members and scores of a packed sorted set, with where each pair starts.
-fn pairs<'k>(packed: Packed<'k>) -> impl Iterator<Item = (usize, Element<'k>, f64)> {
-    let mut elements = packed.iter();
-    std::iter::from_fn(move || {
-        let (at, member) = elements.next()?;
-        let (_, score) = elements.next()?;
-        Some((at, member, score_of(score)))
-    })
-}
 
 impl<'k> SortedSet<'k> {
     pub(crate) fn of(entry: Entry<'k>, hasher: Hasher) -> SortedSet<'k> {
@@ -125,7 +47,7 @@ impl<'k> SortedSet<'k> {
         SortedSet { form, hasher }
     }
 
-    /// How many members it has.
+    /// The number of members.
     #[expect(clippy::len_without_is_empty, reason = "a sorted set is never empty")]
     pub fn len(&self) -> usize {
         match self.form {
@@ -134,7 +56,7 @@ impl<'k> SortedSet<'k> {
         }
     }
 
-    /// Whether it has the `listpack` encoding.
+    /// Whether the sorted set has the `listpack` encoding.
     pub fn is_packed(&self) -> bool {
         matches!(self.form, Form::Packed(_))
     }
@@ -155,7 +77,9 @@ impl<'k> SortedSet<'k> {
         match self.form {
             Form::Packed(packed) => {
                 let at = packed.find(&Encoded::of(member), 2)?;
-                let rank = pairs(packed).take_while(|(other, ..)| *other < at).count();
+                let next_pair =
+                    |offset: &usize| (*offset < at).then(|| packed.after(packed.after(*offset)));
+                let rank = std::iter::successors(Some(packed.start()), next_pair).count() - 1;
                 Some((rank, score_of(packed.at(packed.after(at)).0)))
             }
             Form::Ranking(ranking) => {
@@ -165,8 +89,7 @@ impl<'k> SortedSet<'k> {
         }
     }
 
-    /// How many members from the least on `is_before` holds for. If it does for one, it must for all that come
-    /// before that.
+    /// The number of leading members for which `is_before` is true. If it is true for a member, it must be true for all earlier members.
     pub fn count_before(&self, mut is_before: impl FnMut(Element<'_>, f64) -> bool) -> usize {
         match self.form {
             Form::Packed(packed) => pairs(packed)
@@ -181,7 +104,7 @@ impl<'k> SortedSet<'k> {
     /// Visits the members of these ranks with their scores; from the last to the first if `reversed`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the range is out of bounds.
     pub fn for_each(
         &self,
         ranks: Range<usize>,
@@ -194,10 +117,10 @@ impl<'k> SortedSet<'k> {
         });
     }
 
-    /// The same, until it is told to stop by `false`.
+    /// Like [`SortedSet::for_each`], but stops when `visit` returns false.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the range is out of bounds.
     pub fn visit(
         &self,
         ranks: Range<usize>,
@@ -250,10 +173,10 @@ impl<'k> SortedSet<'k> {
         }
     }
 
-    /// The member of a rank with its score.
+    /// The member and score at `rank`.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the rank is out of bounds.
     pub fn nth(&self, rank: usize) -> (Element<'k>, f64) {
         let mut found = None;
         self.for_each(rank..rank + 1, false, &mut |member, score| {
@@ -262,8 +185,8 @@ impl<'k> SortedSet<'k> {
         found.expect("the rank is there")
     }
 
-    /// Visits about `count` members from a cursor on, and gives the cursor to go on from; 0 stands for the
-    /// start and for the end. A small set is visited whole.
+    /// Visits about `count` members from `cursor`, and returns the next cursor; 0 means both start and end. A small set is visited in one
+    /// call.
     pub fn scan(&self, cursor: u64, count: usize, visit: &mut dyn FnMut(Element<'k>, f64)) -> u64 {
         match self.form {
             Form::Packed(_) => {
@@ -280,7 +203,7 @@ impl<'k> SortedSet<'k> {
 }
 
 /// A sorted set that is being changed; see [`change_sorted_set`](crate::Keyspace::change_sorted_set).
-pub struct SortedSetMut<'a>(pub(super) ValueMut<'a>);
+pub struct SortedSetMut<'a>(pub(crate) ValueMut<'a>);
 
 impl SortedSetMut<'_> {
     /// The score of a member.
@@ -288,18 +211,18 @@ impl SortedSetMut<'_> {
         self.read().score(member)
     }
 
-    /// How many members it has.
+    /// The number of members.
     pub fn len(&self) -> usize {
         self.read().len()
     }
 
-    /// Whether it has none. If so at the end, the key is removed.
+    /// Whether the sorted set has no members. If it is empty after the change, the key is removed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Prepares for so many members that are to be added: if they are too many for a small set, or the first is too long
-    /// where there is none yet, it is made a large one at once.
+    /// Prepares to add `count` members, of which `first` is the first. Converts to the large form at once if they are too many for the
+    /// packed form, or if the set is empty and `first` is too long for it.
     pub fn expect(&mut self, count: usize, first: &[u8]) {
         if self.0.run().is_none() {
             return;
@@ -315,46 +238,48 @@ impl SortedSetMut<'_> {
         SortedSet::of(self.0.entry(), self.0.hasher)
     }
 
-    /// Gives a member a score; the one that it had. One that is equal to the new one stays, be it 0 or -0.
+    /// Sets a member's score, and returns the previous one. An equal score is left unchanged, so 0 does not replace -0.
     ///
     /// # Panics
     /// If the score is NaN.
     pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
         assert!(!score.is_nan(), "no score is NaN");
-        if self.0.run().is_some() {
-            let old = self.score(member);
-            if old == Some(score) {
-                return old;
+        if let Some(packed) = self.0.run().map(Packed::new) {
+            if let Some(at) = packed.find(&Encoded::of(member), 2) {
+                let (old, end) = packed.at(packed.after(at));
+                let old = score_of(old);
+                if old != score {
+                    self.0.edit(at..end, 2, &[], 0);
+                    self.insert_packed(member, score);
+                }
+                return Some(old);
             }
             let limits = self.0.limits;
-            let fits = old.is_some()
-                || (self.len() < most_packed(limits)
-                    && member.len() <= limits.zset_max_listpack_value);
-            if fits {
-                if old.is_some() {
-                    self.remove(member);
-                }
+            if self.len() < most_packed(limits) && member.len() <= limits.zset_max_listpack_value {
                 self.insert_packed(member, score);
-                return old;
+                return None;
             }
             self.unpack();
         }
         let hasher = self.0.hasher;
         let old = match self.0.object_mut() {
             Some(Object::SortedSet(ranking)) => ranking.set(hasher, member, score),
-            _ => unreachable!("what is not packed is a ranking"),
+            _ => unreachable!("a large sorted set is a ranking"),
         };
         self.0.save(|_| Edit::Score(member.into(), old));
         old
     }
 
-    /// Puts a member that is absent into a packed set.
+    /// Reserves capacity for `count` members in total, if the set has the large form.
+    pub(super) fn reserve(&mut self, count: usize) {
+        if let Some(Object::SortedSet(ranking)) = self.0.object_mut() {
+            ranking.reserve(count);
+        }
+    }
+
+    /// Inserts a new member into a packed set.
     fn insert_packed(&mut self, member: &[u8], score: f64) {
-        let packed = self.0.packed();
-        let later = pairs(packed).find(|(_, other, other_score)| {
-            other.with_bytes(|other| compare(score, member, *other_score, other)) == Ordering::Less
-        });
-        let at = later.map_or(packed.end(), |(at, ..)| at);
+        let at = insertion_offset(self.0.packed(), score, member);
         let member = Encoded::of(member);
         let mut new = Vec::with_capacity(member.size() + 10);
         member.push(&mut new);
@@ -362,7 +287,7 @@ impl SortedSetMut<'_> {
         self.0.edit(at..at, 0, &new, 2);
     }
 
-    /// Removes a member; the score that it had.
+    /// Removes a member, and returns its score.
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
         let hasher = self.0.hasher;
         if let Some(Object::SortedSet(ranking)) = self.0.object_mut() {
@@ -381,7 +306,7 @@ impl SortedSetMut<'_> {
     /// Removes the members of these ranks.
     ///
     /// # Panics
-    /// If there are not so many.
+    /// If the range is out of bounds.
     pub fn remove_ranks(&mut self, ranks: Range<usize>) {
         if ranks.is_empty() {
             return;
@@ -419,8 +344,8 @@ impl SortedSetMut<'_> {
     }
 }
 
-/// So many members may be packed.
-fn most_packed(limits: &Limits) -> usize {
+/// The maximum number of members in a packed sorted set.
+pub(super) fn most_packed(limits: &Limits) -> usize {
     limits
         .zset_max_listpack_entries
         .min(Limits::PACKED_ELEMENTS_MAX / 2)

@@ -1,21 +1,23 @@
-//! Streams as commands see them.
+//! The read-only and mutable views of a stream.
 
 use std::ops::{Deref, DerefMut};
 
 use base::Timestamp;
 
-use crate::tables::entry::Entry;
+use crate::entry::Entry;
+use crate::stream_id::StreamId;
 use crate::types::collection::ValueMut;
-use crate::types::limits::Limits;
-use crate::types::object::Object;
-use crate::types::stream_log::{StreamId, StreamLog, Trim, TrimWork};
-use crate::types::value::Encoding;
-use crate::undo::edits::{Edit, Edits};
+use crate::types::edits::{Edit, Edits};
+use crate::values::kind::Encoding;
+use crate::values::limits::Limits;
+use crate::values::object::Object;
+use crate::values::stream_log::{StreamLog, Trim, TrimWork};
 
-/// A stream, to be read.
+/// A read-only view of a stream.
 pub type Stream<'k> = &'k StreamLog;
 
-/// The version of an entry's last change that WATCH sees.
+/// The version of an entry as WATCH sees it. WATCH ignores changes to a stream's metadata, so after such a change this is the version
+/// from before it.
 pub(crate) fn watched_version(entry: Entry<'_>) -> u32 {
     let hidden = match entry.object() {
         Some(Object::Stream(log)) => log.hidden,
@@ -33,7 +35,7 @@ pub struct StreamMut<'a> {
 }
 
 impl<'a> StreamMut<'a> {
-    pub(super) fn of(value: &'a mut ValueMut<'_>) -> StreamMut<'a> {
+    pub(crate) fn of(value: &'a mut ValueMut<'_>) -> StreamMut<'a> {
         if value.object().is_none() {
             let mut log = Box::<StreamLog>::default();
             log.set_idmp(value.limits.stream_idmp);
@@ -46,7 +48,7 @@ impl<'a> StreamMut<'a> {
         }
     }
 
-    /// Appends an entry of fields and values in turn.
+    /// Appends an entry. `fields` alternates names and values.
     ///
     /// # Panics
     /// If the id is not greater than the last one, or there is no field.
@@ -57,7 +59,7 @@ impl<'a> StreamMut<'a> {
         self.log.append(self.limits, id, fields);
     }
 
-    /// Removes entries from the first on; how many.
+    /// Removes the oldest entries, and returns their number.
     pub fn trim(&mut self, to: Trim, work: TrimWork) -> usize {
         match self.edits.is_none() || self.log.would_trim(to, work) {
             true => self.deref_mut().trim(to, work),
@@ -65,7 +67,8 @@ impl<'a> StreamMut<'a> {
         }
     }
 
-    /// Frees all expired records of one producer, and a bounded number of the others'.
+    /// Frees the expired records by which `XADD IDMP` detects duplicate messages: all those of `producer`, and a bounded number of other
+    /// producers' records.
     pub fn expire_idmp(&mut self, producer: Option<&[u8]>, now: Timestamp) {
         if self.log.has_producers() {
             self.deref_mut().expire_idmp(producer, now);
@@ -82,7 +85,7 @@ impl Deref for StreamMut<'_> {
 }
 
 impl DerefMut for StreamMut<'_> {
-    /// The stream, for any change but an append. The undo log gets a copy first, which takes constant time.
+    /// The stream, for any change other than an append. The undo log gets a copy first, which takes constant time.
     fn deref_mut(&mut self) -> &mut StreamLog {
         if let Some(edits) = self.edits.take().filter(|edits| !edits.has_whole()) {
             edits.save_copy(Object::Stream(Box::new(self.log.clone())));

@@ -1,14 +1,20 @@
 //! A read-only view of a value of any type.
 
 use base::Timestamp;
-use values::Value;
+use extension_types::Value;
 
-use crate::tables::entry::Entry;
+use crate::disk::Extent;
+use crate::entry::{Entry, Stub};
 use crate::tables::hasher::Hasher;
-use crate::types::object::Object;
-use crate::{Hash, Kind, List, Set, SortedSet, Stream};
+use crate::types::hash::Hash;
+use crate::types::list::List;
+use crate::types::set::Set;
+use crate::types::sorted_set::SortedSet;
+use crate::types::streams::Stream;
+use crate::values::kind::Kind;
+use crate::values::object::Object;
 
-/// See the module.
+/// A borrowed value of any type.
 #[derive(Clone, Copy)]
 pub enum View<'k> {
     /// A string.
@@ -23,34 +29,12 @@ pub enum View<'k> {
     Hash(Hash<'k>),
     /// A stream.
     Stream(Stream<'k>),
-    /// A value of one of [`values::TYPES`].
+    /// A value of one of [`extension_types::TYPES`].
     Extension(&'k dyn Value),
 }
 
-impl<'k> Entry<'k> {
-    /// Its value, if that is of one of [`values::TYPES`].
-    #[inline]
-    pub fn extension(&self) -> Option<&'k dyn Value> {
-        if self.kind() != Kind::Extension {
-            return None;
-        }
-        match self.loaded()?.object()? {
-            Object::Extension(it) => it.0.as_deref(),
-            _ => None,
-        }
-    }
-
-    /// The reply of `TYPE`.
-    pub fn type_name(&self) -> &'static str {
-        match self.value_type() {
-            Some(value_type) => value_type.name,
-            None => ["string", "list", "set", "zset", "hash", "stream"][self.kind() as usize],
-        }
-    }
-}
-
 impl<'k> View<'k> {
-    /// A value that cannot be [loaded](crate::tier) is an empty string.
+    /// The view of an entry's value. A value on disk that cannot be [loaded](crate::tier) appears as an empty string.
     #[inline(always)]
     pub(crate) fn of(entry: Entry<'k>, hasher: Hasher, now: Timestamp) -> View<'k> {
         let Some(entry) = entry.loaded() else {
@@ -81,5 +65,26 @@ impl<'k> View<'k> {
             View::Stream(stream) => stream.nodes_len(),
             View::Extension(value) => value.count(),
         }
+    }
+}
+
+impl Entry<'_> {
+    /// The number of binary digits in the value's length, without loading the value from disk; 0 for an extension type.
+    pub(crate) fn length_bits(&self, hasher: Hasher, now: Timestamp) -> u8 {
+        if self.kind() == Kind::Extension {
+            return 0;
+        }
+        if let Some(stub) = self.stub() {
+            return stub.summary;
+        }
+        let len = (self.string_len()).unwrap_or_else(|| View::of(*self, hasher, now).count());
+        (usize::BITS - len.leading_zeros()) as u8
+    }
+
+    /// Builds the stub that replaces this entry's value in memory, after the value was written to disk at `extent`.
+    pub(crate) fn stub_for(self, extent: Extent, hasher: Hasher) -> Stub {
+        let summary = (self.value_type())
+            .map_or_else(|| self.length_bits(hasher, Timestamp::ZERO), |it| it.id);
+        Stub::of(self, extent, hasher, summary)
     }
 }

@@ -1,25 +1,25 @@
-//! When keys last changed, approximately: the answer is never too early.
+//! An upper bound on the time at which each key last changed.
 //!
-//! A transaction across shards fixes its time first and reads its keys afterwards. It must not build on a write with a later
-//! time, or clients would see time go backwards. Entries carry a version and no time, so this maps versions to stamps.
+//! A transaction across shards fixes its time first and reads its keys afterwards. It must not build on a write with a later time, or
+//! clients would see time go backwards. Entries carry a version and no time, so this maps versions to timestamps.
 //!
-//! Not part of the state. Only reads use it, and a replica that has loaded a snapshot knows nothing about the time before it.
+//! Not replicated. Only reads use it, and a replica that has loaded a snapshot has no change times from before the snapshot.
 
 use base::Timestamp;
 
-use crate::versions::BUCKETS;
+use super::BUCKETS;
 
-/// With this many marks, every other one of the older half is dropped.
+/// When `marks` reaches this length, every second element of its older half is dropped. Old changes then get less precise times.
 const MARKS_MAX: usize = 256;
 
-/// See the module.
+/// Maps versions and removals to approximate timestamps.
 #[derive(Clone, Default)]
 pub(crate) struct ChangeTimes {
-    /// The latest stamp.
+    /// The shard's current time.
     now: Timestamp,
-    /// Earlier stamps in ascending order, each with the number of changes by its end.
+    /// Earlier values of the shard's time, in ascending order. Each has the change count at the moment when the time advanced past it.
     marks: Vec<(Timestamp, u64)>,
-    /// The last removal of a key, by [`bucket`](crate::versions::bucket); empty before the first.
+    /// The last removal of a key, by [`bucket`](crate::versions::bucket); empty until the first removal.
     removed_at: Vec<Timestamp>,
     /// The last flush, swap or arrival of slots, which counts as a change of all keys.
     pub(crate) all_changed_at: Timestamp,
@@ -28,10 +28,10 @@ pub(crate) struct ChangeTimes {
 }
 
 impl ChangeTimes {
-    /// The stamp rises from `old` to `new` after that many changes.
+    /// Records that the shard's time rises from `old` to `new` at the change count `changes`.
     pub(crate) fn advance(&mut self, old: Timestamp, new: Timestamp, changes: u64) {
         self.now = new;
-        // An earlier stamp with the same number says more.
+        // If nothing has changed since the last mark, add none: that mark already gives an earlier time for the same changes.
         if old == new || self.marks.last().is_some_and(|mark| mark.1 == changes) {
             return;
         }
@@ -42,7 +42,7 @@ impl ChangeTimes {
         self.marks.push((old, changes));
     }
 
-    /// The stamp falls to `now`, which counts as a change of all keys.
+    /// Records that the shard's time is set back to `now`, which counts as a change of all keys.
     pub(crate) fn set_back(&mut self, now: Timestamp) {
         *self = ChangeTimes {
             now,
@@ -67,7 +67,7 @@ impl ChangeTimes {
         self.removed_at.get(bucket).is_some_and(|at| *at > time)
     }
 
-    /// No version up to this one was drawn after `time`.
+    /// A lower bound on the change count at `time`: every version up to the result was assigned at or before `time`.
     pub(crate) fn changes_by(&self, time: Timestamp) -> u64 {
         let earlier = &self.marks[..self.marks.partition_point(|mark| mark.0 <= time)];
         earlier.last().map_or(0, |mark| mark.1)

@@ -1,112 +1,111 @@
-//! What `Control` wants done.
+//! The outputs of `Control`.
 
 use std::fmt;
 
 use base::{ClusterId, Format, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
-use meta::{Change, ClusterMap};
+use cluster_map::{Change, ClusterMap};
 use shard::{CheckRequest, SnapshotMeta, Survivors, Ticket};
 
-/// Something to be done. Actions are carried out in their order, each completely before the next: what
-/// follows one that persists something relies on its being on disk.
+/// An action for the driver. The driver must complete each action before the next: later ones rely on earlier writes being durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// This is to be on disk, in place of what was given here before; it comes back as
+    /// Persist this bootstrap proposal, replacing any earlier one. The next start passes it as
     /// [`Restored::founding`](super::Restored::founding).
     PersistFounding(Vec<u8>),
-    /// The cluster is founded. The node's replicas are made as the map has them, then the cluster id is
-    /// persisted, then the replicas are started.
+    /// The bootstrap is complete. Create this node's replicas from the map, then persist the cluster id, then start the replicas.
     Found {
-        /// The map with which the cluster begins.
+        /// The first map of the cluster.
         map: ClusterMap,
     },
-    /// This node belongs to a cluster: its id is to be persisted. The node has no replicas yet.
+    /// This node has joined a cluster: persist the cluster id. The node has no replicas yet.
     Joined {
-        /// The cluster.
+        /// The id to persist.
         cluster: ClusterId,
-        /// Its map.
+        /// The map that admitted this node.
         map: ClusterMap,
     },
-    /// To be kept on disk, as well as that goes; it comes back as [`Restored::map`](super::Restored::map).
+    /// Store this map, best effort. The next start passes it as [`Restored::map`](super::Restored::map).
     KeepMap(ClusterMap),
     /// Put these settings in force. [`Action::KeepMap`] follows, but may be batched with later changes.
     Settings(keyspace::Settings),
-    /// Peers are to be told that this node belongs to that cluster.
+    /// Announce to the peers that this node belongs to this cluster.
     SetCluster(ClusterId),
-    /// To be sent to a peer as the body of a control item. It may get lost.
+    /// Send a control message to a peer. Delivery is not guaranteed.
     Send {
-        /// The peer.
+        /// The receiver.
         to: NodeId,
-        /// Comes out as [`ControlInput::Message`](super::ControlInput::Message).
+        /// The encoded message, which the peer gets as [`ControlInput::Message`](super::ControlInput::Message).
         bytes: Vec<u8>,
     },
-    /// A member of the cluster is to be dialled there, from now on.
+    /// Keep dialling this member at this address.
     Dial {
         /// The member.
         node: NodeId,
         /// As `host:port`.
         address: String,
     },
-    /// The map has noted this of a member: whoever starts from an older state of its data folder is refused.
+    /// The map has recorded this start of a member. Refuse the member if it runs on an older state of its data directory.
     Know {
         /// The member.
         node: NodeId,
-        /// Its incarnation.
+        /// The member's start count.
         incarnation: Incarnation,
-        /// The mark of its folder: see [`Lineage`].
+        /// The member's *mark*: a random number in its data directory, which is replaced at the next start once the map has recorded it. So
+        /// a copy of the directory from before this mark was drawn lacks it (see [`Lineage`]).
         mark: u64,
     },
-    /// That node is no member any more: it is to be dialled no longer.
+    /// Stop dialling this node, which is no longer a member.
     Forget(NodeId),
-    /// The map has noted the mark of this node's folder: that is to be persisted, as well as that goes.
+    /// The map has recorded the mark of this node's data directory. Persist that fact, best effort.
     KeepLineage(Lineage),
-    /// The replicas that have waited since the start may run.
+    /// Start the replicas, which have waited for the check against an old copy of the data directory.
     StartShards,
-    /// This node has no cluster or its shards wait, and this is why: for clients, and for the log.
+    /// The reason why this node has no cluster yet, or why its shards do not serve yet. It is shown to clients and logged.
     Forming(String),
-    /// How the cluster is doing has changed.
+    /// The cluster state has changed.
     State(ClusterState),
     /// This node holds the replicas that the cluster needs of it. Emitted once per start.
     Ready,
-    /// So many voters has the shard that has the fewest, as far as this node has heard.
+    /// The smallest number of voters of any shard, as last reported to this node.
     Voters(usize),
-    /// See [`NodeLog::request_probe`](crate::NodeLog::request_probe).
+    /// Sync the log even if it is idle, to get a fresh measurement of the disk's latency.
     ProbeDisk,
-    /// Something for the turn of a shard.
+    /// An order for one shard on this node.
     Shard {
-        /// The shard.
+        /// The shard that gets the order.
         shard: ShardId,
-        /// What.
+        /// The order to deliver.
         order: ShardOrder,
     },
     /// The answer to [`ControlInput::Admin`](super::ControlInput::Admin).
     AdminReply {
-        /// The ticket of the command.
+        /// The ticket of the request.
         ticket: Ticket,
-        /// JSON, or why it was not done: a code word and a text for people.
+        /// The JSON answer, or an error that begins with a code such as `ERR`.
         answer: Result<String, String>,
     },
-    /// To be on disk: no later start may serve this data, for this reason. [`Action::Stop`] follows.
+    /// Persist this reason, which bars every later start from serving this data. [`Action::Stop`] follows.
     Bar(String),
-    /// This node cannot go on, for this reason. It stops, and no further input is heard.
+    /// Stop the node for this reason. Control ignores all further input.
     Stop(String),
-    /// To be written to the log of the node.
+    /// Write a line to the node's log.
     Log {
-        /// Whether somebody should look.
+        /// Whether the level is warning rather than info.
         warning: bool,
-        /// For people.
+        /// The message for operators.
         text: String,
     },
 }
 
-/// What is wanted of a shard on this node.
+/// An order from control to one shard on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardOrder {
-    /// This node is to have that replica, empty at first. May come again for one that is there.
+    /// Create this replica, empty. The order may be repeated for a replica that exists.
     Create {
-        /// Never used before.
+        /// A replica id that has never been used.
         replica: ReplicaId,
     },
-    /// This node is to have an initial voter of a new shard. May come again for one that is there.
+    /// Create an initial voter of a shard that a resize adds. The order may be repeated for a replica that exists.
     Found {
         /// The voter.
         replica: ReplicaId,
@@ -115,86 +114,93 @@ pub enum ShardOrder {
     },
     /// The cluster has this many shards now.
     Shards(u32),
-    /// That replica is about to be destroyed, and its leader has these terms.
-    Compare(ReplicaId, meta::TermStarts),
-    /// This node no longer has that replica. May come again for one that is gone.
+    /// Compare the log of this replica, which is about to be destroyed, with the indexes at which each term starts in its leader's log.
+    /// That reveals whether the replica has committed entries that the leader has lost.
+    Compare(ReplicaId, cluster_map::TermStarts),
+    /// Destroy this replica. The order may be repeated for a replica that is gone.
     Destroy {
-        /// Which.
+        /// The replica to destroy.
         replica: ReplicaId,
     },
-    /// If this node leads: that replica is to become a member that does not vote.
+    /// If this node leads the shard, add the replica as a learner.
     AddLearner {
-        /// The replica.
+        /// The new learner.
         replica: ReplicaId,
-        /// The node that has it.
+        /// The node that holds the learner.
         node: NodeId,
     },
-    /// If this node leads: that learner is to vote.
+    /// If this node leads the shard, promote the learner to a voter.
     Promote {
-        /// The replica.
+        /// The learner to promote.
         replica: ReplicaId,
     },
-    /// If this node leads: that replica is no longer to be a member.
+    /// If this node leads the shard, remove the replica from the membership.
     Remove {
-        /// The replica.
+        /// The replica to remove.
         replica: ReplicaId,
-        /// With another number of voters than that the order is outdated: one that was removed since may have been the last that
-        /// could be done without.
+        /// The number of voters that the plan assumed. With any other number the order is stale: another removal may have left no voter to
+        /// spare.
         voters: u8,
     },
-    /// If this node leads: that replica is to lead.
+    /// If this node leads the shard, transfer the leadership.
     Lead {
-        /// The replica.
+        /// The replica that is to become the leader.
         to: ReplicaId,
     },
-    /// If this node leads, and only of shard 0: the map is to change. Answered by
-    /// [`ControlInput::ChangeDone`](super::ControlInput::ChangeDone).
+    /// If this node leads shard 0, propose a change of the map. Answered by [`ControlInput::ChangeDone`](super::ControlInput::ChangeDone).
     Change {
-        /// Comes back with the answer.
+        /// Identifies the order in the answer.
         ticket: Ticket,
-        /// The change.
+        /// The change to propose.
         change: Change,
     },
-    /// That node is said to lead, or nobody is.
+    /// The shard's leader according to the statuses has changed.
     Hint {
-        /// The node.
+        /// The leader's node, if one is known.
         leader: Option<NodeId>,
     },
-    /// A replica reports this term, which has a leader, and this commit index.
+    /// Some replica of the shard reports this term, which has a leader, and this commit index. The local replica compares its applied index
+    /// with that, to notice when it has stalled.
     Progress(u64, u64),
     /// Whether the leader reports a script that has run for longer than `busy-reply-threshold`.
     Busy(bool),
-    /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
+    /// The nodes that hold replicas according to the map. Any of them can be asked for the leader.
     Placed(Vec<NodeId>),
-    /// The slow nodes, and while there are any, those that are drained or have a full disk.
-    Slow(meta::SlowNodes, Vec<NodeId>),
-    /// An operator is making this node the leader although it is slow. It stays so unless it gets worse.
+    /// The slow nodes. If there are any, the second field lists the nodes that should not take over as leaders, because they are being
+    /// drained or have a full disk.
+    Slow(cluster_map::SlowNodes, Vec<NodeId>),
+    /// An operator is making this node the leader although it is slow. It keeps the leadership unless it gets worse.
     KeepLeading,
     /// All nodes support this format: new entries use it.
     Format(Format),
-    /// If this node leads: the replicas compute digests of their state.
+    /// Whether a running member of a release before 0.4.0 keeps the format from rising. Requests then come only from nodes of 0.4.0,
+    /// which serve in the old format, so they must not wait for the new one.
+    OldMember(bool),
+    /// If this node leads the shard, start a consistency check, in which the replicas compute digests of their state.
     Check(CheckRequest),
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
-    /// If the replica here has damaged values and does not lead: it stops serving.
+    /// Quarantine the local replica if it has damaged values and does not lead.
     Retire,
-    /// See [`shard::Shard::note_durable_quarantine`].
+    /// This replica has found corrupt values on its disk, and was quarantined. That fact is now stored, so the replica stays quarantined
+    /// after a restart. The number is the last log index that the replica applied correctly.
     Held(ReplicaId, u64),
-    /// These replicas were quarantined before the damaged one here: it serves again if no other voter is left.
+    /// The local replica is quarantined for damaged values, and these replicas were quarantined before it, so it has the newest data. It
+    /// serves again if no other voter is left.
     Reinstate(Vec<ReplicaId>),
-    /// The shard is to regain its quorum with these replicas.
+    /// The shard has lost its majority for good (`piccolo recover`), and is to regain a quorum with these surviving replicas.
     Recover(Survivors),
 }
 
-/// How a cluster is doing, as a node sees it.
+/// The state of the cluster, as one node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClusterState {
-    /// This node has no cluster, or its shards wait for the other nodes.
+    /// This node has no cluster, or its shards do not serve until they have heard from the other nodes.
     Forming,
-    /// Each shard has a leader and as many live voters as there should be.
+    /// Each shard has a leader and its full number of live voters.
     Ok,
-    /// Each shard has a leader, but some voter is missing, replicas differ, a disk is full, a node is sick, or another cluster is in
-    /// conflict with this one.
+    /// Each shard has a leader, but some voter is missing, replicas differ, a disk is full, a node is too slow to serve, or another cluster
+    /// is in conflict with this one.
     Degraded,
     /// Some shard has no leader that this node knows of.
     NoQuorum,

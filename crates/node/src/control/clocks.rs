@@ -1,21 +1,22 @@
 //! Keeps a minority's wrong clocks out of the log. See ADR 49.
 //!
-//! The peers' wall clocks are carried forward on this node's monotonic clock. So a jump of the wall clock here is contradicted from its
-//! first reading on, and a peer still counts after it has died.
+//! The peers' wall clocks are extrapolated with this node's monotonic clock. So a jump of the local wall clock is detected at its first
+//! reading, and a peer's clock still counts after the peer has died.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Moment, NodeId, Timestamp};
 
-use super::Control;
+use super::view::View;
 
-/// A clock that is further from those of the majority counts as wrong.
+/// A clock that differs from the majority's by more than this counts as wrong.
 const TOLERANCE_MS: i64 = 1000;
-/// After a larger step of its clock, a leader holds requests for 1.5 election timeouts, which outlast the interval of pings.
+/// After the local clock jumps by more than this, a leader holds requests for 1.5 election timeouts. That is long enough for the next
+/// pings to show the peers' clocks.
 const JUMP_MS: u64 = 5000;
 
-/// A wall clock, as the milliseconds that it has shown when the monotonic clock here was at zero.
+/// A wall clock, represented by its reading in milliseconds when the local monotonic clock was zero.
 type Base = i64;
 
 fn base_of(wall: Timestamp, now: Moment) -> Base {
@@ -27,13 +28,14 @@ fn base_of(wall: Timestamp, now: Moment) -> Base {
 /// The range of wall clocks that no majority contradicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockLimits {
-    /// The slowest one, as its reading at zero of the monotonic clock.
+    /// The slowest accepted clock, as its reading when the monotonic clock was zero.
     pub low: Base,
-    /// The fastest one, likewise.
+    /// The fastest accepted clock, in the same form.
     pub high: Base,
-    /// See [`Shard::set_majority_clock`](shard::Shard::set_majority_clock).
+    /// The earliest clock that a majority of the nodes does not exceed, in the same form. Shards check the time of their logs against it.
     pub majority: Base,
-    /// This node's clock before any jump that is too recent to be compared with the peers'; the minimum on a sole node.
+    /// This node's clock, ignoring any jump so recent that the peers' clocks have not been read since. It is `i64::MIN` in a cluster of
+    /// one node.
     pub settled: Base,
 }
 
@@ -46,14 +48,15 @@ impl ClockLimits {
         settled: Base::MIN,
     };
 
-    /// Those for one of so many `members`, by the clocks of the `others` that are known.
+    /// The limits for one node in a cluster of `members` nodes, given the known clocks of the other nodes.
     fn new(mut others: Vec<Base>, members: usize) -> ClockLimits {
         others.sort_unstable();
         let minority = (members.saturating_sub(1) / 2).min(others.len());
         if minority == 0 {
             return ClockLimits::NONE;
         }
-        // Where too few are known, the earlier time wins: a key that expires late is the smaller harm.
+        // If too few clocks are known, limit only fast clocks and accept any slow one: a key that expires late does less harm than one
+        // that expires early.
         let high = others[others.len() - minority];
         let low = if others.len() > minority {
             others[minority - 1].min(high)
@@ -67,7 +70,7 @@ impl ClockLimits {
         }
     }
 
-    /// How far a wrong clock is ahead of the limits; 0 for any other.
+    /// How far a wrong clock is ahead of the limits (negative if behind), or 0 for a clock within the tolerance.
     #[inline]
     fn error_ms(self, clock: Base) -> i64 {
         let error = clock.saturating_sub(clock.max(self.low).min(self.high));
@@ -78,7 +81,8 @@ impl ClockLimits {
         }
     }
 
-    /// Whether that uncorrected clock has just jumped. The others may have jumped too, which only their next pongs show.
+    /// Whether the uncorrected local clock has just jumped. The jump may be right, if the peers' clocks have jumped too, but only their
+    /// replies to the next pings can show that.
     #[inline]
     pub fn is_in_doubt(self, now: impl FnOnce() -> Moment) -> bool {
         self.settled != Base::MIN && {
@@ -102,58 +106,16 @@ pub(super) struct Clocks {
     bases: BTreeMap<NodeId, Base>,
     members: usize,
     compared_at: Duration,
-    /// The end of the last pause of this process. The age of an earlier reading may leave that pause out.
+    /// When this process last resumed from a long pause. Peer readings from before then are ignored, because their reported age may not
+    /// include the pause.
     resumed_at: Duration,
-    /// See [`ClockLimits::settled`], with the last time at which the clock was close to it.
+    /// This node's clock without any jump of the last 1.5 election timeouts, and the last time at which the actual clock was close to it.
     settled: Option<(Base, Duration)>,
 }
 
-impl Control {
-    /// Takes the uncorrected clocks of this node and of its peers, with the age of each reading, at each tick and change of the peers.
-    /// The driver applies the result to each reading of its clock.
-    pub fn compare_clocks(
-        &mut self,
-        now: Moment,
-        peers: Vec<(NodeId, (Timestamp, Duration))>,
-    ) -> ClockLimits {
-        let (own, clocks) = (self.node(), &mut self.clocks);
-        let Some(map) = &self.map else {
-            return ClockLimits::NONE;
-        };
-        if now.monotonic
-            > std::mem::replace(&mut clocks.compared_at, now.monotonic) + 2 * self.config.election
-        {
-            clocks.resumed_at = now.monotonic;
-        }
-        for (node, (wall, age)) in peers.into_iter().chain([(own, (now.wall, Duration::ZERO))]) {
-            if clocks.resumed_at + age <= now.monotonic || !clocks.bases.contains_key(&node) {
-                clocks.bases.insert(
-                    node,
-                    base_of(wall, now).saturating_add(age.as_millis() as i64),
-                );
-            }
-        }
-        clocks.bases.retain(|node, _| map.nodes.contains_key(node));
-        clocks.members = map.nodes.len();
-        let base = base_of(now.wall, now);
-        clocks.settled.take_if(|(old, at)| {
-            old.abs_diff(base) <= JUMP_MS || now.monotonic >= *at + self.config.election * 3 / 2
-        });
-        let (settled, _) = *clocks.settled.get_or_insert((base, now.monotonic));
-        ClockLimits {
-            majority: clocks.majority(),
-            settled: if clocks.members > 1 {
-                settled
-            } else {
-                Base::MIN
-            },
-            ..clocks.limits_of(own)
-        }
-    }
-}
-
 impl Clocks {
-    /// The fastest clock of the slowest majority. A sole node needs none beside its own.
+    /// The earliest clock that a majority of the nodes does not exceed. In a cluster of one node it is `Base::MIN`, since no other clock
+    /// matters.
     fn majority(&self) -> Base {
         let mut bases = Vec::from_iter(self.bases.values().copied());
         bases.sort_unstable();
@@ -168,7 +130,8 @@ impl Clocks {
         ClockLimits::new(others.map(|(_, base)| *base).collect(), self.members)
     }
 
-    /// See [`ClockLimits::error_ms`]. Of only two known clocks, either may be the wrong one, so each is measured against the other.
+    /// How far the node's clock is ahead of the range that the other nodes' clocks allow (negative if behind), or 0 if it is within the
+    /// tolerance. If only two clocks are known, either may be wrong, so each is measured against the other.
     pub(super) fn error_ms(&self, node: NodeId) -> i64 {
         let limits = match self.bases.iter().find(|(other, _)| **other != node) {
             Some((_, &other)) if self.bases.len() == 2 => ClockLimits {
@@ -181,6 +144,45 @@ impl Clocks {
         self.bases
             .get(&node)
             .map_or(0, |base| limits.error_ms(*base))
+    }
+
+    /// Records the uncorrected wall clocks of this node and of `peers`, each with the age of its reading. Returns the limits for this
+    /// node's clock.
+    pub(super) fn compare(
+        &mut self,
+        view: &View,
+        now: Moment,
+        peers: Vec<(NodeId, (Timestamp, Duration))>,
+    ) -> ClockLimits {
+        let own = view.node();
+        let Some(map) = view.map() else {
+            return ClockLimits::NONE;
+        };
+        if now.monotonic
+            > std::mem::replace(&mut self.compared_at, now.monotonic) + 2 * view.config().election
+        {
+            self.resumed_at = now.monotonic;
+        }
+        for (node, (wall, age)) in peers.into_iter().chain([(own, (now.wall, Duration::ZERO))]) {
+            if self.resumed_at + age <= now.monotonic || !self.bases.contains_key(&node) {
+                self.bases.insert(
+                    node,
+                    base_of(wall, now).saturating_add(age.as_millis() as i64),
+                );
+            }
+        }
+        self.bases.retain(|node, _| map.nodes.contains_key(node));
+        self.members = map.nodes.len();
+        let base = base_of(now.wall, now);
+        self.settled.take_if(|(old, at)| {
+            old.abs_diff(base) <= JUMP_MS || now.monotonic >= *at + view.config().election * 3 / 2
+        });
+        let (settled, _) = *self.settled.get_or_insert((base, now.monotonic));
+        ClockLimits {
+            majority: self.majority(),
+            settled: if self.members > 1 { settled } else { Base::MIN },
+            ..self.limits_of(own)
+        }
     }
 }
 

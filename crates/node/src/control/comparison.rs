@@ -1,16 +1,16 @@
-//! The digests that the replicas of a shard reported for one consistency check, and what follows from them.
+//! The digests that the replicas of a shard reported for one consistency check, and the verdict on them.
 
 use std::time::Duration;
 
 use base::ShardId;
-use meta::{ClusterMap, Member, Role};
+use cluster_map::{ClusterMap, Member, Role};
 use status::{Check, Digest};
 
 /// One consistency check of one shard.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Comparison {
     pub(super) shard: ShardId,
-    /// The log indexes at which it began and ended.
+    /// The log indexes at which the check began and ended.
     pub(super) begin: u64,
     pub(super) end: u64,
     /// When the first digest arrived.
@@ -27,7 +27,7 @@ pub(super) enum Verdict {
     Incomplete(Vec<Member>),
     /// A majority of the voters agree, and these members differ.
     Diverged(Vec<Member>),
-    /// Digests differ, and nothing shows which is right.
+    /// The digests differ, and no majority agrees on one.
     NoMajority,
 }
 
@@ -55,7 +55,7 @@ impl Comparison {
             .digests
             .iter()
             .filter(|(member, _)| member.role == Role::Voter);
-        // A sole voter and its learner are one copy against one.
+        // At least two must agree: a sole voter cannot outvote its learner.
         let quorum = (voters.clone().count() / 2 + 1).max(2);
         let votes = |value| {
             voters

@@ -1,9 +1,9 @@
-//! Conflicts: nodes of another cluster that dial this node, or answer where it expects its own.
+//! Cluster conflicts: nodes of another cluster that dial this node, or that answer at the address of one of its members.
 //!
-//! Clusters never merge. The usual cause is a one-host list whose host lost its disk and bootstrapped again. Such a node stops once
-//! the first cluster claims its address ([`Conflict::is_usurper`], ADR 60). In any other conflict both sides go on serving, and report
-//! the facts that an operator needs to choose one. The log gets only the facts: advice would go stale there as soon as a client
-//! writes to the empty side.
+//! Clusters never merge. The usual cause is a `discovery.hosts` with one host, which lost its disk and bootstrapped a new cluster. That
+//! node stops once nodes of the first cluster *claim* its address, meaning that their map has a member there ([`Conflict::is_usurper`],
+//! ADR 60). In any other conflict both sides keep serving, and report the facts that an operator needs to choose one. Advice appears
+//! only in the status, not in the log, because it becomes wrong as soon as a client writes to the empty side.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,33 +11,35 @@ use std::time::Duration;
 
 use base::{ClusterId, NodeId};
 
-use super::Control;
-use super::action::Action;
+use super::output::Output;
+use super::view::View;
 
 /// A foreign node is forgotten after this long without a handshake. Nodes redial within two seconds.
 const EXPIRES_AFTER: Duration = Duration::from_secs(6);
-/// Further foreign nodes are ignored.
+/// The most foreign nodes that are tracked; further ones are ignored.
 const FOREIGN_MAX: usize = 64;
-/// An age in a handshake is too low by up to this: it is refreshed each second, and sent in seconds.
+/// The cluster age in a handshake can be too low by this much: it is refreshed each second, and sent in whole seconds.
 const AGE_ERROR: Duration = Duration::from_secs(2);
 
 /// One side of a conflict, as one of its nodes sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSide {
-    /// The cluster.
+    /// The id of that side's cluster.
     pub cluster: ClusterId,
-    /// The time since its bootstrap.
+    /// The time since the cluster's bootstrap, if known.
     pub age: Option<Duration>,
-    /// The keys in the node's replicas.
+    /// The number of keys in the node's replicas.
     pub keys: u64,
-    /// Without a replica of every shard, `keys` is a lower bound.
+    /// Whether the node has a replica of every shard. If not, `keys` is a lower bound.
     pub has_all_shards: bool,
-    /// Whether the node belongs to another cluster that has a member at this node's address, and found it by the same list of hosts.
+    /// Whether the foreign node's cluster has a member at the local node's address, and the foreign node reached that address through
+    /// the same list of hosts.
     pub claims_address: bool,
 }
 
 impl ClusterSide {
-    /// An older cluster without keys may still have users and functions, or be replaying its log.
+    /// Whether this cluster is newer than `other` and certainly empty. An older cluster without keys may still have users and functions,
+    /// or be replaying its log.
     fn is_expendable_beside(&self, other: &ClusterSide) -> bool {
         let is_newer = self
             .age
@@ -77,7 +79,7 @@ impl fmt::Display for ClusterSide {
 #[derive(Debug, Default)]
 pub(super) struct Conflicts {
     own: Option<ClusterSide>,
-    /// By peer address, with the time of the last handshake.
+    /// The nodes of other clusters by peer address, each with the time of its last handshake.
     foreign: BTreeMap<String, (ClusterSide, Duration)>,
     /// The members that run on an older copy of their data directory, each with the time of its last handshake.
     outdated: BTreeMap<NodeId, Duration>,
@@ -88,16 +90,12 @@ struct Conflict<'a> {
     own: &'a ClusterSide,
     other: &'a ClusterSide,
     addresses: Vec<&'a str>,
-    /// Those of them that claim this node's address.
+    /// The subset of `addresses` whose nodes claim this node's address.
     claimants: Vec<&'a str>,
 }
 
 impl Conflicts {
-    pub(super) fn is_empty(&self) -> bool {
-        self.foreign.is_empty()
-    }
-
-    /// A node at that address was admitted, so the foreign one has gone.
+    /// Forgets the foreign node at an address from which a peer has just been admitted.
     pub(super) fn resolve(&mut self, address: &str) {
         self.foreign.remove(address);
     }
@@ -133,11 +131,78 @@ impl Conflicts {
         };
         self.by_cluster().into_values().map(report).collect()
     }
+
+    pub(super) fn exist(&self) -> bool {
+        !self.foreign.is_empty()
+    }
+
+    pub(super) fn note_outdated(&mut self, view: &View, nodes: &[NodeId]) {
+        let outdated = &mut self.outdated;
+        outdated.retain(|_, seen| view.now() < *seen + EXPIRES_AFTER);
+        outdated.extend(nodes.iter().map(|node| (*node, view.now())));
+    }
+
+    /// A warning for each member that runs on an old copy of its data directory. Such a node normally stops by itself, but not if it
+    /// runs an older release. It is then refused here and so appears to be down, but it may form a quorum with other such nodes.
+    pub(super) fn outdated_warnings(&self, view: &View) -> impl Iterator<Item = String> {
+        let outdated = self.outdated.iter();
+        let current = outdated
+            .filter(|(node, seen)| view.now() < **seen + EXPIRES_AFTER && !view.is_up(**node));
+        current.filter_map(|(node, _)| {
+            let name = &view.map()?.nodes.get(node)?.name;
+            Some(format!(
+                "{name} runs on an older copy of its data directory, and is refused: stop it, move that directory aside, and start it \
+                 again. If that leaves no quorum, run `piccolo recover`. Keep the directory: `piccolo import` reads any writes \
+                 that it accepted meanwhile"
+            ))
+        })
+    }
+
+    /// Records the foreign nodes that were refused since the last call. Returns `false` if this node has to stop.
+    pub(super) fn update(
+        &mut self,
+        view: &View,
+        own: ClusterSide,
+        foreign: Vec<(String, ClusterSide)>,
+        out: &mut Output,
+    ) -> bool {
+        let now = view.now();
+        let logged: Vec<ClusterId> = self.by_cluster().into_keys().collect();
+        self.own = Some(own);
+        self.foreign
+            .retain(|_, (_, seen)| now < *seen + EXPIRES_AFTER);
+        for (address, mut side) in foreign {
+            // Keep an earlier claim: the same node may also dial this one as one of its `discovery.hosts`, under another name, and that
+            // handshake carries no claim.
+            let known = self.foreign.get(&address);
+            side.claims_address |=
+                known.is_some_and(|(it, _)| it.cluster == side.cluster && it.claims_address);
+            if self.foreign.len() < FOREIGN_MAX || self.foreign.contains_key(&address) {
+                self.foreign.insert(address, (side, now));
+            }
+        }
+        let members = view.map().map_or(usize::MAX, |map| map.nodes.len());
+        for (cluster, conflict) in self.by_cluster() {
+            if conflict.is_usurper(members) {
+                out.bar(conflict.remedy());
+                return false;
+            }
+            if !logged.contains(&cluster) {
+                let text = format!(
+                    "cluster conflict: {}; `piccolo status` shows the remedy",
+                    conflict.message()
+                );
+                out.warn(text);
+            }
+        }
+        true
+    }
 }
 
 impl Conflict<'_> {
-    /// Whether this node's cluster, which has so many members, was bootstrapped in the place of the other. A node that was forgotten when a
-    /// cluster was rebuilt on purpose claims addresses too, so the claimants must be at least as many as the members.
+    /// Whether this node's cluster, which has `members` nodes, was bootstrapped by accident at an address of the other, older cluster.
+    /// After an operator has deliberately rebuilt a cluster, a leftover node of the old one claims addresses too. So that it cannot stop
+    /// the new cluster, there must be at least as many claimants as members.
     fn is_usurper(&self, members: usize) -> bool {
         let ages = self.own.age.zip(self.other.age);
         self.claimants.len() >= members.max(1)
@@ -165,7 +230,7 @@ impl Conflict<'_> {
     }
 }
 
-/// The same on both sides.
+/// The advice for operators. Both sides of the conflict give the same.
 fn advice(one: &ClusterSide, other: &ClusterSide) -> String {
     for (empty, kept) in [(one, other), (other, one)] {
         if empty.is_expendable_beside(kept) {
@@ -179,66 +244,6 @@ fn advice(one: &ClusterSide, other: &ClusterSide) -> String {
     "both clusters may hold data, so delete nothing: save each with `piccolo export` (without a quorum, with \
      `piccolo import --rescue`) before you choose one"
         .to_owned()
-}
-
-impl Control {
-    pub(super) fn note_outdated(&mut self, nodes: &[NodeId]) {
-        let outdated = &mut self.conflicts.outdated;
-        outdated.retain(|_, seen| self.now < *seen + EXPIRES_AFTER);
-        outdated.extend(nodes.iter().map(|node| (*node, self.now)));
-    }
-
-    /// Such nodes stop, unless they are of an older release. Those look down, but may form a quorum with each other.
-    pub(super) fn outdated_warnings(&self) -> impl Iterator<Item = String> {
-        let outdated = self.conflicts.outdated.iter();
-        let current = outdated
-            .filter(|(node, seen)| self.now < **seen + EXPIRES_AFTER && !self.is_up(**node));
-        current.filter_map(|(node, _)| {
-            let name = &self.map.as_ref()?.nodes.get(node)?.name;
-            Some(format!(
-                "{name} runs on an older copy of its data directory, and is refused: stop it, move that directory aside, and start it \
-                 again. If that leaves no quorum, run `piccolo recover`. Keep the directory: `piccolo import` reads any writes \
-                 that it accepted meanwhile"
-            ))
-        })
-    }
-
-    pub(super) fn update_conflicts(
-        &mut self,
-        own: ClusterSide,
-        foreign: Vec<(String, ClusterSide)>,
-        actions: &mut Vec<Action>,
-    ) {
-        let (conflicts, now) = (&mut self.conflicts, self.now);
-        let logged: Vec<ClusterId> = conflicts.by_cluster().into_keys().collect();
-        conflicts.own = Some(own);
-        conflicts
-            .foreign
-            .retain(|_, (_, seen)| now < *seen + EXPIRES_AFTER);
-        for (address, mut side) in foreign {
-            // A node may dial this one as a host too, under another name.
-            let known = conflicts.foreign.get(&address);
-            side.claims_address |=
-                known.is_some_and(|(it, _)| it.cluster == side.cluster && it.claims_address);
-            if conflicts.foreign.len() < FOREIGN_MAX || conflicts.foreign.contains_key(&address) {
-                conflicts.foreign.insert(address, (side, now));
-            }
-        }
-        let members = self.map.as_ref().map_or(usize::MAX, |map| map.nodes.len());
-        for (cluster, conflict) in self.conflicts.by_cluster() {
-            if conflict.is_usurper(members) {
-                return self.bar(conflict.remedy(), actions);
-            }
-            if !logged.contains(&cluster) {
-                let text = format!(
-                    "cluster conflict: {}; `piccolo status` shows the remedy",
-                    conflict.message()
-                );
-                self.log(true, text, actions);
-            }
-        }
-        self.state_is_stale = true;
-    }
 }
 
 #[cfg(test)]

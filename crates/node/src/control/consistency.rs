@@ -1,78 +1,97 @@
-//! Consistency checks: when they run, and what a node does about their results.
+//! Consistency checks: when they run, and how a node acts on their results.
 //!
 //! 1. The node that leads a shard starts a check when one is due; `PICCOLO VERIFY` starts one from any node.
 //! 2. Each replica computes a digest as it applies the check's entries, and reports it in its node's status.
-//! 3. Every node compares the digests. One that finds its own replica outvoted quarantines it.
+//! 3. Every node compares the digests. A node whose own replica is outvoted quarantines that replica.
 //! 4. The balancer removes a quarantined replica and then creates a new one, as for any missing replica.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Feature, ShardId};
-use meta::{ClusterMap, Member, Membership};
+use base::ShardId;
+use cluster_map::{ClusterMap, Member, Membership};
 use serde_json::json;
 use shard::CheckRequest;
 use status::{Check, Verification};
 
-use super::Control;
-use super::action::{Action, ShardOrder};
+use super::action::ShardOrder;
 use super::comparison::{Comparison, Verdict};
+use super::events::Recorder;
 use super::history::{Event, Kind};
 use super::holds::Holds;
+use super::orders::Orders;
+use super::output::Output;
+use super::upgrade;
+use super::view::View;
 
-/// What all shards together hash per tick in periodic checks, and in those that an operator waits for.
+/// The bytes that all shards together hash per tick, in periodic checks and in those that an operator waits for.
 const PERIODIC_STEP_BYTES: u32 = 1 << 20;
 const VERIFY_STEP_BYTES: u32 = 4 << 20;
 /// With many shards, a smaller step would not be worth its log entry.
 const MIN_STEP_BYTES: u32 = 32 << 10;
 /// How long a verdict waits for live replicas that lag.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval while a replica is unchecked because it is new or has replayed its log.
+/// The interval between checks while a replica has no digest, because it is new or has replayed its log.
 const UNCHECKED_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The checks of one shard that this node has seen since it started.
 #[derive(Debug, Default)]
-pub(super) struct Checks {
-    /// The newest; digests may still arrive.
+struct ShardChecks {
+    /// The newest check, for which digests may still arrive.
     current: Option<Comparison>,
-    /// The newest that has a verdict.
+    /// The newest check that has a verdict.
     last: Option<Comparison>,
-    /// Where the check before `last` began.
+    /// The log index at which the check before `last` began.
     previous_begin: u64,
-    /// The newest that found a difference. It outlives the repair, so that operators see it.
+    /// The newest check that found a difference. It outlives the repair, so that operators see it.
     last_mismatch: Option<Comparison>,
 }
 
-impl Control {
-    /// The last checks that found no majority.
-    pub(super) fn undecided_checks(&self) -> Vec<Comparison> {
-        let last = self.checks.values().flat_map(|checks| &checks.last);
+/// The consistency checks of all shards.
+#[derive(Debug, Default)]
+pub(super) struct Checks(BTreeMap<ShardId, ShardChecks>);
+
+impl Checks {
+    /// The last check of each shard in which that check found no majority.
+    pub(super) fn undecided(&self) -> Vec<Comparison> {
+        let last = self.0.values().flat_map(|checks| &checks.last);
         last.filter(|last| last.verdict() == Verdict::NoMajority)
             .cloned()
             .collect()
     }
 
-    /// Takes them back after a restart, so that periodic checks stay paused.
-    pub(crate) fn restore_checks(&mut self, holds: &Holds) {
+    /// Restores the undecided checks after a restart, so that periodic checks stay paused.
+    pub(super) fn restore(&mut self, holds: &Holds) {
         for check in &holds.checks {
-            let checks = self.checks.entry(check.shard).or_default();
+            let checks = self.0.entry(check.shard).or_default();
             [checks.current, checks.last, checks.last_mismatch] =
                 [check; 3].map(|check| Some(check.clone()));
         }
     }
 
-    /// Takes the digests out of the latest statuses.
-    pub(super) fn compare_digests(&mut self, actions: &mut Vec<Action>) {
-        let Some(map) = &self.map else { return };
-        let mut all = std::mem::take(&mut self.checks);
-        for (&shard, (_, membership)) in &self.led {
-            let checks = all.entry(shard).or_default();
-            let Some(current) = self.collect_digests(shard, membership, &mut checks.current) else {
+    pub(super) fn retain_shards(&mut self, kept: &BTreeSet<ShardId>) {
+        self.0.retain(|shard, _| kept.contains(shard));
+    }
+
+    /// Collects the digests from the latest statuses, and acts on each new verdict.
+    pub(super) fn compare_digests(
+        &mut self,
+        view: &View,
+        recorder: &mut Recorder,
+        out: &mut Output,
+    ) {
+        let Some(map) = view.map() else { return };
+
+        for (shard, membership) in view.leaders().memberships() {
+            let checks = self.0.entry(shard).or_default();
+            let Some(current) = collect_digests(view, shard, membership, &mut checks.current)
+            else {
                 continue;
             };
             let verdict = current.verdict();
             if let Verdict::Diverged(minority) = &verdict {
-                self.quarantine_own(shard, minority, actions);
-            } else if self.awaits_digests(current) {
+                quarantine_own(view, shard, minority, out);
+            } else if awaits_digests(view, current) {
                 continue;
             }
             let is_known =
@@ -87,9 +106,8 @@ impl Control {
                     ("check", &[shard.0.into(), current.end]),
                     &text,
                 );
-                self.recorder
-                    .observe(self.wall, event.of_shard(shard).warning(true));
-                self.log(true, text, actions);
+                recorder.observe(view, event.of_shard(shard).warning(true));
+                out.warn(text);
                 checks.last_mismatch = Some(current.clone());
             }
             let previous = checks.last.replace(current.clone());
@@ -97,83 +115,21 @@ impl Control {
                 checks.previous_begin = previous.begin;
             }
         }
-        self.checks = all;
-    }
-
-    /// Brings `current` up to date with the newest check that any member reports.
-    fn collect_digests<'c>(
-        &self,
-        shard: ShardId,
-        membership: &Membership,
-        current: &'c mut Option<Comparison>,
-    ) -> Option<&'c Comparison> {
-        let reported =
-            |member: &Member| self.replica_on(member.node, shard, member.replica)?.digest;
-        let members = membership.members().iter();
-        let newest = members
-            .clone()
-            .filter_map(reported)
-            .max_by_key(|digest| digest.end);
-        if let Some(newest) = newest
-            && current.as_ref().is_none_or(|known| known.end < newest.end)
-        {
-            *current = Some(Comparison {
-                shard,
-                begin: newest.begin,
-                end: newest.end,
-                seen_at: self.now,
-                digests: members.map(|member| (*member, None)).collect(),
-            });
-        }
-        let current = current.as_mut()?;
-        for (member, value) in &mut current.digests {
-            if let Some(digest) = reported(member).filter(|digest| digest.end == current.end) {
-                *value = Some(digest.value);
-            }
-        }
-        Some(current)
-    }
-
-    fn awaits_digests(&self, check: &Comparison) -> bool {
-        let may_report = |(member, digest): &(Member, Option<u64>)| {
-            let status = self.replica_on(member.node, check.shard, member.replica);
-            digest.is_none()
-                && self.is_up(member.node)
-                && status.is_none_or(|status| status.applied < check.end)
-        };
-        self.now < check.seen_at + DIGEST_TIMEOUT && check.digests.iter().any(may_report)
-    }
-
-    /// Whether a live replica has passed the check without a digest, as it does when it installs a snapshot meanwhile.
-    fn was_skipped(&self, check: &Comparison) -> bool {
-        let has_passed = |member: &Member| {
-            let status = self.replica_on(member.node, check.shard, member.replica);
-            self.is_up(member.node) && status.is_some_and(|status| status.applied >= check.end)
-        };
-        matches!(check.verdict(), Verdict::Incomplete(missing) if missing.iter().any(has_passed))
-    }
-
-    fn quarantine_own(&self, shard: ShardId, minority: &[Member], actions: &mut Vec<Action>) {
-        for member in minority {
-            let own = self.replica_on(self.node(), shard, member.replica);
-            if own.is_some_and(|own| !own.quarantined) {
-                let order = ShardOrder::Quarantine(member.replica);
-                actions.push(Action::Shard { shard, order });
-            }
-        }
     }
 
     /// Whether the shard has members that are known to differ.
-    pub(super) fn has_mismatch(&self, shard: ShardId, membership: &Membership) -> bool {
+    pub(super) fn has_mismatch(
+        &self,
+        view: &View,
+        shard: ShardId,
+        membership: &Membership,
+    ) -> bool {
         let is_quarantined = |member: &Member| {
-            let status = self.replica_on(member.node, shard, member.replica);
+            let status = view.replica_on(member.node, shard, member.replica);
             status.is_some_and(|status| status.quarantined)
         };
         let is_member = |member: &Member| membership.get(member.replica).is_some();
-        let last = self
-            .checks
-            .get(&shard)
-            .and_then(|checks| checks.last.as_ref());
+        let last = self.0.get(&shard).and_then(|checks| checks.last.as_ref());
         match last.map(Comparison::verdict) {
             Some(Verdict::NoMajority) => true,
             Some(Verdict::Diverged(minority)) if minority.iter().any(is_member) => true,
@@ -182,11 +138,11 @@ impl Control {
     }
 
     /// Starts the periodic checks of the shards that this node leads.
-    pub(super) fn start_due_checks(&self, actions: &mut Vec<Action>) {
-        let (Some(map), Some(own)) = (&self.map, &self.own) else {
+    pub(super) fn start_due(&self, view: &View, out: &mut Output) {
+        let (Some(map), Some(own)) = (view.map(), view.own()) else {
             return;
         };
-        if self.config.verify_interval.is_zero() || map.format().lacks(Feature::ConsistencyChecks) {
+        if view.config().verify_interval.is_zero() || upgrade::is_pending(view) {
             return;
         }
         for leading in &own.replicas {
@@ -196,46 +152,46 @@ impl Control {
                 .as_ref()
                 .map_or(&[][..], Membership::members);
             let last = self
-                .checks
+                .0
                 .get(&shard)
                 .and_then(|checks| checks.current.as_ref());
-            // Without a majority the operator decides: a new copy of the leader's state would outvote the others.
+            // After a check without a majority, start no more checks and let the operator decide. Otherwise a replica that was newly
+            // copied from the leader would tip the next check toward the leader's state, which may be the wrong one.
             let is_on_hold = |last: &Comparison| {
-                last.verdict() == Verdict::NoMajority || self.awaits_digests(last)
+                last.verdict() == Verdict::NoMajority || awaits_digests(view, last)
             };
             if members.len() < 2 || last.is_some_and(is_on_hold) {
                 continue;
             }
-            let (after, since) = last.map_or((0, self.started), |last| (last.end, last.seen_at));
+            let (after, since) = last.map_or((0, view.started()), |last| (last.end, last.seen_at));
             let is_unchecked = |member: &Member| {
-                let status = self.replica_on(member.node, shard, member.replica);
+                let status = view.replica_on(member.node, shard, member.replica);
                 status.is_some_and(|status| status.digest.is_none() && status.applied >= after)
             };
-            let elapsed = self.now.saturating_sub(since);
-            if elapsed >= self.config.verify_interval
+            let elapsed = view.now().saturating_sub(since);
+            if elapsed >= view.config().verify_interval
                 || (elapsed >= UNCHECKED_INTERVAL && members.iter().any(is_unchecked))
             {
                 let order = check_order(map, after, PERIODIC_STEP_BYTES);
-                actions.push(Action::Shard { shard, order });
+                out.order(shard, order);
             }
         }
     }
 
-    /// Answers [`AdminCommand::Verify`](super::AdminCommand::Verify).
+    /// Answers `PICCOLO VERIFY`: reports each shard's finished check that began after its log index in `after`, and orders the missing
+    /// ones. An empty `after` stands for the present commit indexes.
     pub(super) fn verify(
         &self,
+        view: &View,
+        orders: &Orders,
         mut after: Vec<u64>,
-        actions: &mut Vec<Action>,
+        out: &mut Output,
     ) -> Result<String, String> {
-        let map = self
-            .map
-            .as_ref()
+        let map = view
+            .map()
             .ok_or("TRYAGAIN this node has no cluster map yet")?;
-        if map.format().lacks(Feature::ConsistencyChecks) {
-            return Err("ERR consistency checks need format 2; upgrade all nodes first".into());
-        }
         let leading = |shard: ShardId| {
-            let leading = self.leading(shard);
+            let leading = view.leading(shard);
             leading.ok_or_else(|| format!("TRYAGAIN shard {} has no leader", shard.0))
         };
         if after.is_empty() {
@@ -250,19 +206,20 @@ impl Control {
         }
         let mut finished = Vec::new();
         for (shard, mut after) in map.shard_ids().zip(after.iter().copied()) {
-            if let Some(checks) = self.checks.get(&shard)
+            if let Some(checks) = self.0.get(&shard)
                 && let Some(check) = (checks.last_mismatch.iter().chain(&checks.last))
                     .find(|check| check.begin > after)
             {
-                // One repetition at most, so that a replica that keeps falling behind cannot prolong the command.
-                if checks.previous_begin > after || !self.was_skipped(check) {
-                    finished.push(check.report(map, self.now));
+                // If a live replica has missed this check, start another one. But do so only once, so that a replica that keeps falling
+                // behind cannot prolong the command.
+                if checks.previous_begin > after || !was_skipped(view, check) {
+                    finished.push(check.report(map, view.now()));
                     continue;
                 }
                 after = check.begin;
             }
             let (leader, _) = leading(shard)?;
-            if self
+            if view
                 .status_of(leader)
                 .is_some_and(|status| status.refuses_writes)
             {
@@ -271,7 +228,7 @@ impl Control {
                     shard.0
                 ));
             }
-            self.order(shard, check_order(map, after, VERIFY_STEP_BYTES), actions);
+            orders.send(view, shard, check_order(map, after, VERIFY_STEP_BYTES), out);
         }
         let (done, shards) = (finished.len() == after.len(), finished);
         let answer = Verification {
@@ -283,12 +240,79 @@ impl Control {
     }
 
     /// The last check of a shard, and the last one that found a difference.
-    pub(super) fn report_checks(&self, map: &ClusterMap, shard: ShardId) -> [Option<Check>; 2] {
-        let Some(checks) = self.checks.get(&shard) else {
+    pub(super) fn report(
+        &self,
+        view: &View,
+        map: &ClusterMap,
+        shard: ShardId,
+    ) -> [Option<Check>; 2] {
+        let Some(checks) = self.0.get(&shard) else {
             return [None, None];
         };
         [&checks.last, &checks.last_mismatch]
-            .map(|check| Some(check.as_ref()?.report(map, self.now)))
+            .map(|check| Some(check.as_ref()?.report(map, view.now())))
+    }
+}
+
+/// Brings `current` up to date with the newest check that any member reports.
+fn collect_digests<'c>(
+    view: &View,
+    shard: ShardId,
+    membership: &Membership,
+    current: &'c mut Option<Comparison>,
+) -> Option<&'c Comparison> {
+    let reported = |member: &Member| view.replica_on(member.node, shard, member.replica)?.digest;
+    let members = membership.members().iter();
+    let newest = members
+        .clone()
+        .filter_map(reported)
+        .max_by_key(|digest| digest.end);
+    if let Some(newest) = newest
+        && current.as_ref().is_none_or(|known| known.end < newest.end)
+    {
+        *current = Some(Comparison {
+            shard,
+            begin: newest.begin,
+            end: newest.end,
+            seen_at: view.now(),
+            digests: members.map(|member| (*member, None)).collect(),
+        });
+    }
+    let current = current.as_mut()?;
+    for (member, value) in &mut current.digests {
+        if let Some(digest) = reported(member).filter(|digest| digest.end == current.end) {
+            *value = Some(digest.value);
+        }
+    }
+    Some(current)
+}
+
+fn awaits_digests(view: &View, check: &Comparison) -> bool {
+    let may_report = |(member, digest): &(Member, Option<u64>)| {
+        let status = view.replica_on(member.node, check.shard, member.replica);
+        digest.is_none()
+            && view.is_up(member.node)
+            && status.is_none_or(|status| status.applied < check.end)
+    };
+    view.now() < check.seen_at + DIGEST_TIMEOUT && check.digests.iter().any(may_report)
+}
+
+/// Whether a live replica has passed the check without a digest, as it does when it installs a snapshot meanwhile.
+fn was_skipped(view: &View, check: &Comparison) -> bool {
+    let has_passed = |member: &Member| {
+        let status = view.replica_on(member.node, check.shard, member.replica);
+        view.is_up(member.node) && status.is_some_and(|status| status.applied >= check.end)
+    };
+    matches!(check.verdict(), Verdict::Incomplete(missing) if missing.iter().any(has_passed))
+}
+
+fn quarantine_own(view: &View, shard: ShardId, minority: &[Member], out: &mut Output) {
+    for member in minority {
+        let own = view.replica_on(view.node(), shard, member.replica);
+        if own.is_some_and(|own| !own.quarantined) {
+            let order = ShardOrder::Quarantine(member.replica);
+            out.order(shard, order);
+        }
     }
 }
 

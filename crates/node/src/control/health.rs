@@ -1,7 +1,7 @@
 //! Finds the nodes that are much slower than their peers. See ADR 50.
 //!
-//! Each node judges only itself (`monitor.rs`), and the others take its word. That needs neither its disk nor shard 0. Nodes exchange
-//! their [`Health`] only while one of them has long delays or refuses writes for memory.
+//! Each node judges only itself (`monitor.rs`), and the other nodes accept its verdict. That needs neither its disk nor shard 0. Nodes
+//! exchange their [`Health`] records only while one of them has long delays or refuses writes for lack of memory.
 
 mod monitor;
 
@@ -10,30 +10,35 @@ use std::time::Duration;
 
 use base::layout::{Optional, Plain, Record};
 use base::{NodeId, layout};
-use meta::{ClusterMap, NodeState, Resource, Role, SlowNodes, Slowness};
+use cluster_map::{ClusterMap, NodeState, Resource, Role, SlowNodes, Slowness};
 
+use super::action::{Action, ShardOrder};
+use super::events::Recorder;
 use super::history::{Event, Kind};
 use super::message::Message;
-use super::spread::send_to_all;
-use super::{Action, Control, ShardOrder};
+use super::output::Output;
+use super::view::View;
+use monitor::{Monitor, OtherVoters};
+
 pub use monitor::Vitals;
-use monitor::{Fellows, Monitor};
 
-/// A record is repeated after so many slots, and an idle disk is probed as often.
-const REPEAT_SLOTS: u32 = 10;
-/// An older record is not compared with. A node sends its own for as long after the last reason.
-const RECENT_SLOTS: u32 = 25;
-/// An older one is forgotten.
-const EXPIRY_SLOTS: u32 = 100;
+/// The number of sampling periods (see `monitor.rs`) between repetitions of this node's `Health` record, and between probes of an idle
+/// disk.
+const REPEAT_PERIODS: u32 = 10;
+/// The age in periods up to which a peer's record is used. A node also keeps sending its own for this long after it last had long delays,
+/// refused writes for lack of memory, or was asked for it.
+const RECENT_PERIODS: u32 = 25;
+/// The age in periods at which a peer's record is forgotten.
+const EXPIRY_PERIODS: u32 = 100;
 
-/// What a node reports about its resources.
+/// A node's report on its CPU, disk and network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Health {
-    /// By [`Resource`].
+    /// The delays of thread scheduling, of disk writes and of round trips to a majority, indexed by [`Resource`].
     pub(super) delays_us: [u64; 3],
-    /// See [`Vitals::cpu_limit`].
+    /// The CPU that the node's process may use, in thousandths of a core.
     pub(super) cpu_limit: u32,
-    /// Whether it wants the records of its peers.
+    /// Whether the node asks its peers for their records.
     pub(super) asks: bool,
     pub(super) refuses_for_memory: bool,
     pub(super) slowness: Option<Slowness>,
@@ -46,9 +51,9 @@ impl Health {
         Duration::from_micros(self.delays_us[resource as usize])
     }
 
-    /// Whether peers must not go on comparing with the record `before`.
-    fn outdates(&self, before: &Health, slot: Duration) -> bool {
-        let has_grown = |it| self.delay(it) > 2 * before.delay(it) + slot / 4;
+    /// Whether this record differs so much from `before` that peers need it at once.
+    fn outdates(&self, before: &Health, period: Duration) -> bool {
+        let has_grown = |it| self.delay(it) > 2 * before.delay(it) + period / 4;
         let flags = |it: &Health| (it.slowness, it.asks, it.refuses_for_memory);
         flags(self) != flags(before) || Resource::ALL.into_iter().any(has_grown)
     }
@@ -56,21 +61,21 @@ impl Health {
 
 /// The health of this node and of its peers.
 #[derive(Debug)]
-pub(super) struct Records {
+pub(super) struct HealthTracker {
     monitor: Monitor,
     own: Health,
-    /// Each with the time of its arrival.
+    /// The last record of each peer, with the time of its arrival.
     peers: BTreeMap<NodeId, (Health, Duration)>,
     sent: Health,
     repeat_at: Duration,
     sends_until: Duration,
     probe_at: Duration,
-    pub(super) slow: SlowNodes,
+    slow: SlowNodes,
 }
 
-impl Records {
-    pub(super) fn new(election: Duration, now: Duration) -> Records {
-        Records {
+impl HealthTracker {
+    pub(super) fn new(election: Duration, now: Duration) -> HealthTracker {
+        HealthTracker {
             monitor: Monitor::new(election, now),
             own: Health::default(),
             peers: BTreeMap::new(),
@@ -83,14 +88,14 @@ impl Records {
     }
 
     fn judge(&mut self, own: NodeId, map: &ClusterMap, now: Duration) {
-        let age_max = self.monitor.slot * RECENT_SLOTS;
+        let age_max = self.monitor.period * RECENT_PERIODS;
         let record = |node| {
             self.peers
                 .get(&node)
                 .filter(|it| now < it.1 + age_max)
                 .map(|it| &it.0)
         };
-        let mut shards: Vec<Fellows<'_>> = Vec::new();
+        let mut shards: Vec<OtherVoters<'_>> = Vec::new();
         for placed in map.placements.values() {
             let voters = || {
                 placed
@@ -115,7 +120,8 @@ impl Records {
         self.monitor.judge(now, &shards);
     }
 
-    /// An idle disk keeps its last delay. Where two differ much, either may be outdated.
+    /// Whether to measure the disk with a probe write. An idle disk keeps its last delay, so if two nodes differ much, either value may be
+    /// stale.
     fn needs_probe(&self) -> bool {
         let exceeds = |one: &Health, other: &Health| {
             one.asks
@@ -131,121 +137,123 @@ impl Records {
                 .values()
                 .any(|(it, _)| exceeds(it, &self.own) || exceeds(&self.own, it))
     }
-}
 
-impl Control {
     /// The slow nodes, this one included.
-    pub fn slow_nodes(&self) -> &SlowNodes {
-        &self.health.slow
+    pub(super) fn slow_nodes(&self) -> &SlowNodes {
+        &self.slow
     }
 
-    pub(super) fn health_of(&self, node: NodeId) -> Health {
-        match node == self.node() {
-            true => self.health.own,
-            false => self
-                .health
-                .peers
-                .get(&node)
-                .map(|it| it.0)
-                .unwrap_or_default(),
+    pub(super) fn of(&self, view: &View, node: NodeId) -> Health {
+        match node == view.node() {
+            true => self.own,
+            false => self.peers.get(&node).map(|it| it.0).unwrap_or_default(),
         }
     }
 
-    pub(super) fn receive_health(
+    /// Stores the record of a peer. Returns whether the cluster state may have changed.
+    pub(super) fn on_health(
         &mut self,
+        view: &View,
         from: NodeId,
         health: Health,
-        actions: &mut Vec<Action>,
-    ) {
-        let before = self.health.peers.insert(from, (health, self.now));
+        out: &mut Output,
+    ) -> bool {
+        let before = self.peers.insert(from, (health, view.now()));
         if health.asks {
-            self.health.sends_until = self.now + self.health.monitor.slot * RECENT_SLOTS;
+            self.sends_until = view.now() + self.monitor.period * RECENT_PERIODS;
         }
-        if before.and_then(|it| it.0.slowness) != health.slowness {
-            self.list_slow_nodes(false, actions);
-        }
+        before.and_then(|it| it.0.slowness) != health.slowness
+            && self.announce_slow_nodes(view, false, out)
     }
 
-    pub(super) fn take_vitals(&mut self, vitals: Vitals, actions: &mut Vec<Action>) {
-        let (node, now, records) = (self.node(), self.now, &mut self.health);
-        let Some(map) = &self.map else { return };
-        if !records.monitor.record(now, vitals, map.nodes.len()) {
-            return;
+    /// Records this node's measurements. Returns whether the cluster state may have changed.
+    pub(super) fn on_vitals(
+        &mut self,
+        view: &View,
+        recorder: &mut Recorder,
+        vitals: Vitals,
+        out: &mut Output,
+    ) -> bool {
+        let (node, now) = (view.node(), view.now());
+        let Some(map) = view.map() else { return false };
+        if !self.monitor.record(now, vitals, map.nodes.len()) {
+            return false;
         }
-        let (slot, before) = (records.monitor.slot, records.own);
-        records
-            .peers
-            .retain(|peer, (_, at)| self.peers.is_alive(*peer) && now < *at + slot * EXPIRY_SLOTS);
+        let (period, before) = (self.monitor.period, self.own);
+        self.peers.retain(|peer, (_, at)| {
+            view.peers().is_alive(*peer) && now < *at + period * EXPIRY_PERIODS
+        });
         if before.asks {
-            records.judge(node, map, now);
+            self.judge(node, map, now);
         }
-        let own = records.monitor.health(now);
-        records.own = own;
+        let own = self.monitor.health(now);
+        self.own = own;
         if own.asks || own.refuses_for_memory {
-            records.sends_until = now + slot * RECENT_SLOTS;
+            self.sends_until = now + period * RECENT_PERIODS;
         }
-        let sends = now < records.sends_until
-            && (now >= records.repeat_at || own.outdates(&records.sent, slot));
+        let sends =
+            now < self.sends_until && (now >= self.repeat_at || own.outdates(&self.sent, period));
         if sends {
-            (records.sent, records.repeat_at) = (own, now + slot * REPEAT_SLOTS);
-            let peers = self.peers.of_cluster(map.cluster).map(|(peer, _)| peer);
-            send_to_all(peers, &Message::Health(own), actions);
+            (self.sent, self.repeat_at) = (own, now + period * REPEAT_PERIODS);
+            let peers = view.peers().of_cluster(map.cluster).map(|(peer, _)| peer);
+            out.send_to_all(peers, &Message::Health(own));
         }
-        if now >= records.probe_at && records.needs_probe() {
-            records.probe_at = now + slot * REPEAT_SLOTS;
-            actions.push(Action::ProbeDisk);
+        if now >= self.probe_at && self.needs_probe() {
+            self.probe_at = now + period * REPEAT_PERIODS;
+            out.push(Action::ProbeDisk);
         }
         if own.slowness != before.slowness {
-            self.record_slowness(actions);
+            self.record_slowness(view, recorder, out);
         }
-        self.list_slow_nodes(sends, actions);
+        self.announce_slow_nodes(view, sends, out)
     }
 
-    /// Passes the slow nodes to the replicas if they have changed. With `repeats` it does so anyway, for new replicas and drains.
-    fn list_slow_nodes(&mut self, repeats: bool, actions: &mut Vec<Action>) {
-        let nodes = self.health.peers.keys().copied().chain([self.node()]);
+    /// Passes the slow nodes to all shards if they have changed. With `repeats`, a non-empty set is passed again even if unchanged, so
+    /// that new replicas learn it and newly drained nodes are included. Returns whether it passed them.
+    fn announce_slow_nodes(&mut self, view: &View, repeats: bool, out: &mut Output) -> bool {
+        let nodes = self.peers.keys().copied().chain([view.node()]);
         let slow: SlowNodes = nodes
-            .filter_map(|it| Some((it, self.health_of(it).slowness?)))
+            .filter_map(|it| Some((it, self.of(view, it).slowness?)))
             .collect();
-        if slow == self.health.slow && (!repeats || slow.is_empty()) {
-            return;
+        if slow == self.slow && (!repeats || slow.is_empty()) {
+            return false;
         }
-        let nodes = self
-            .map
-            .iter()
+        let nodes = view
+            .map()
+            .into_iter()
             .filter(|_| !slow.is_empty())
             .flat_map(|map| &map.nodes);
         let unfit = nodes.filter(|(node, entry)| {
             entry.state != NodeState::Member
-                || self
+                || view
                     .status_of(**node)
-                    .is_some_and(meta::NodeStatus::has_full_disk)
+                    .is_some_and(cluster_map::NodeStatus::has_full_disk)
         });
         let unfit = Vec::from_iter(unfit.map(|(node, _)| *node));
-        for shard in self.map.iter().flat_map(ClusterMap::shard_ids) {
+        for shard in view.shard_ids() {
             let order = ShardOrder::Slow(slow.clone(), unfit.clone());
-            actions.push(Action::Shard { shard, order });
+            out.order(shard, order);
         }
-        (self.health.slow, self.state_is_stale) = (slow, true);
+        self.slow = slow;
+        true
     }
 
-    fn record_slowness(&mut self, actions: &mut Vec<Action>) {
-        let (name, node) = (&self.config.local.name, self.node());
-        let warning = slowness_warning(name, &self.health.own);
+    fn record_slowness(&mut self, view: &View, recorder: &mut Recorder, out: &mut Output) {
+        let (name, node) = (&view.local().name, view.node());
+        let warning = slowness_warning(name, &self.own);
         let is_slow = warning.is_some();
         let text = warning.unwrap_or_else(|| format!("{name} is no longer slow"));
-        let event = Event::new(Kind::Node, ("slow", &[node.0, self.wall.millis()]), &text);
-        self.recorder
-            .announce(self.wall, event.of_node(node).warning(is_slow));
-        self.log(is_slow, text, actions);
+        let event = Event::new(Kind::Node, ("slow", &[node.0, view.wall().millis()]), &text);
+        recorder.announce(view, event.of_node(node).warning(is_slow));
+        out.log(is_slow, text);
     }
 
-    pub(super) fn health_warnings(&self) -> Vec<String> {
+    pub(super) fn warnings(&self, view: &View) -> Vec<String> {
         let mut warnings = Vec::new();
-        for (&node, entry) in self.map.iter().flat_map(|map| &map.nodes) {
-            let (name, health) = (&entry.name, self.health_of(node));
+        for (&node, entry) in view.map().into_iter().flat_map(|map| &map.nodes) {
+            let (name, health) = (&entry.name, self.of(view, node));
             warnings.extend(slowness_warning(name, &health));
-            let tier = self.status_of(node).and_then(|it| it.tier.as_ref());
+            let tier = view.status_of(node).and_then(|it| it.tier.as_ref());
             let cause = match tier.map(|it| it.disk) {
                 None => "its memory limit; delete keys, raise maxmemory or add memory",
                 Some(disk) if disk.is_full || disk.used_bytes > disk.limit_bytes / 3 * 2 => {

@@ -8,20 +8,21 @@ use base::{NodeId, ShardId, Timestamp, layout};
 
 use super::message::Printable;
 
-/// Per kind, so that a storm of elections or admin commands displaces nothing else.
+/// The most events of one kind, so that a storm of elections or admin commands displaces no other kind.
 pub(super) const EVENTS_MAX: usize = 200;
-/// Per [`Event::subject`] in [`REPEATING`], so that a client that repeats a command displaces no other command.
+/// The most events with one [`Event::subject`] among the [`REPEATING`] kinds, so that a repeated command displaces no other command.
 pub(super) const REPEATS_MAX: usize = 20;
-/// Not the older kinds, on whose content this node must agree with those of earlier releases.
+/// The kinds to which [`REPEATS_MAX`] applies. Kinds that earlier releases know are excluded, because all nodes must keep the same
+/// events of those, or their digests would never match.
 const REPEATING: RangeInclusive<u8> = Kind::AdminData as u8..=Kind::AdminRefused as u8;
 pub(super) const MESSAGE_BYTES_MAX: usize = 512;
 /// Later versions may add kinds up to this number.
 const KINDS_MAX: u8 = 16;
 
-/// Checksums of the events, by their ids. Nodes exchange only the parts that differ.
+/// Checksums of the events, which are divided into 32 parts by their ids. Nodes exchange only the events in the parts that differ.
 pub(crate) type Digest = [u32; 32];
 
-/// The numbers are stored, and sent to other nodes.
+/// The kind of an event. The discriminants are stored and sent to other nodes, so they must not change.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Node,
@@ -31,9 +32,10 @@ pub(super) enum Kind {
     Mismatch,
     Admin,
     Script,
-    /// Shown as `Node`, but counted apart: one partition of a large cluster has many.
+    /// Shown as `Node`, but with its own quota of `EVENTS_MAX` events: one network partition of a large cluster causes many.
     Outage,
-    /// These are shown as `Admin`, but counted apart; see [`AuditClass`](super::AuditClass).
+    /// This kind and the following ones are shown as `Admin`, but each has its own quota of `EVENTS_MAX` events, so that a flood of one
+    /// class of admin commands cannot hide another.
     AdminData,
     AdminUsers,
     AdminSettings,
@@ -48,7 +50,8 @@ const KIND_NAMES: [&str; 13] = [
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Event {
-    /// A hybrid logical clock: `time`, but above that of every event that its node knew. So a wrong clock cannot displace later events.
+    /// A hybrid logical clock: `time`, raised above the `order` of every event that the recording node knew. So an event stamped by a
+    /// fast clock does not sort after later events and push them out of the history.
     pub(super) order: u64,
     pub(super) time: Timestamp,
     pub(super) kind: u8,
@@ -56,7 +59,7 @@ pub(super) struct Event {
     pub(super) id: u64,
     pub(super) is_warning: bool,
     pub(super) node: Option<NodeId>,
-    /// At most one.
+    /// The shard concerned, if any; never more than one.
     pub(super) shards: Vec<ShardId>,
     /// Counts the times that `node` has gone down (a warning) or come back; 0 in other events.
     pub(super) transition: u64,
@@ -68,7 +71,7 @@ layout!(Event { order, time, kind, id, is_warning, node: OrZero, shards: List, t
 );
 
 impl Event {
-    /// The name and the numbers of `fact` tell it from all others of its kind.
+    /// The name and the numbers in `fact` identify the event among all of its kind.
     pub(super) fn new(kind: Kind, fact: (&str, &[u64]), message: &str) -> Event {
         let bytes = fact
             .0
@@ -106,7 +109,7 @@ impl Event {
         Event { is_warning, ..self }
     }
 
-    /// Equal for the repeats of a command. A setting's value does not count.
+    /// The part of the message that repetitions of a command share. It excludes the value of a setting.
     fn subject(&self) -> &str {
         match self.message.rsplit_once(' ') {
             Some((setting, _)) if self.kind == Kind::AdminSettings as u8 => setting,
@@ -134,10 +137,10 @@ impl Event {
     }
 }
 
-/// See the module.
+/// The known events and their digest. Merging is idempotent and independent of order.
 #[derive(Debug, Default)]
 pub(super) struct History {
-    /// Each is sorted.
+    /// The events of each kind, sorted.
     kinds: BTreeMap<u8, Vec<Event>>,
     digest: Digest,
 }

@@ -1,5 +1,7 @@
-//! Findings about copies of the data that must survive a restart: forked replicas, consistency checks without a majority, and
-//! quarantined replicas.
+//! *Holds* are findings about replicas that must survive a restart:
+//! - forked replicas, which have stopped following because their leader has lost entries that they had committed;
+//! - consistency checks in which no majority agreed;
+//! - quarantined replicas.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,9 +9,8 @@ use std::time::Duration;
 use base::field::Fields;
 use base::layout::{Decoded, Layout, List, Omitted, Pair, Record};
 use base::{ReplicaId, ShardId, converted, layout};
-use meta::{Member, Role};
+use cluster_map::{Member, NodeStatus, Role};
 
-use super::Control;
 use super::comparison::Comparison;
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -17,14 +18,14 @@ pub(crate) struct Holds {
     pub(crate) forks: BTreeSet<(ShardId, ReplicaId)>,
     pub(super) checks: Vec<Comparison>,
     pub(crate) quarantined: BTreeSet<(ShardId, ReplicaId)>,
-    /// The [`sound_index`](meta::DamageReport::sound_index) of those that are quarantined for damage.
+    /// Each replica that is quarantined for damaged values, with the last log index that it applied correctly.
     pub(crate) damaged: BTreeSet<(ReplicaId, u64)>,
 }
 
 layout!(Holds { forks: List<Pair>, checks: List, quarantined: Omitted<List<Pair>>, damaged: Omitted<List<Pair>> });
 layout!(Comparison { shard, begin, end, digests: List<(Held, Held)>; seen_at = Duration::ZERO });
 
-/// The layout of a member and of its digest in this file.
+/// The stored layout of a member and of its digest.
 struct Held;
 
 layout!(Member as Held { replica, node, role: Held });
@@ -43,11 +44,11 @@ impl Layout<'_, Option<u64>> for Held {
 }
 
 impl Holds {
-    /// The holds after what control has found since. A replica that has not reported yet keeps its own.
-    pub(crate) fn updated(&self, control: &Control) -> Holds {
+    /// The holds, updated from this node's status and the undecided checks. A replica that has not reported yet keeps its holds.
+    pub(super) fn updated(&self, own: Option<&NodeStatus>, checks: Vec<Comparison>) -> Holds {
         let (mut forks, mut quarantined) = (self.forks.clone(), self.quarantined.clone());
         let mut damaged = self.damaged.clone();
-        for own in control.own.iter().flat_map(|own| &own.replicas) {
+        for own in own.into_iter().flat_map(|own| &own.replicas) {
             damaged.retain(|(replica, _)| *replica != own.replica);
             damaged.extend(own.damage.as_ref().map(|it| (own.replica, it.sound_index)));
             for (held, is_held) in [
@@ -59,7 +60,7 @@ impl Holds {
             }
         }
         damaged.retain(|(replica, _)| quarantined.iter().any(|it| it.1 == *replica));
-        let checks = control.undecided_checks();
+
         Holds {
             forks,
             checks,

@@ -4,24 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::Timestamp;
-use keyspace::ShardState;
-use meta::ImportStatus;
+use cluster_map::ImportStatus;
 
 /// An import that has been silent for longer counts as abandoned.
 const SILENCE_MAX: Duration = Duration::from_hours(24);
 
-/// Those of one shard.
-pub(crate) fn unfinished_imports(state: &ShardState) -> Vec<ImportStatus> {
-    let all = state.imports.unfinished(state);
-    Vec::from_iter(all.map(|(name, progress, refused)| ImportStatus {
-        name: name.escape_ascii().to_string(),
-        reported_at: progress.at,
-        refused,
-        lag_millis: progress.lag_millis,
-    }))
-}
-
-/// Joins those of all shards. Each shard gets every batch, so the one that is furthest behind counts.
+/// Merges the imports of all shards by name. Every batch of an import goes to every shard, so the lag and silence of an import are those
+/// of the shard that is furthest behind.
 pub(super) fn report<'s>(
     all: impl Iterator<Item = &'s ImportStatus>,
     now: Timestamp,

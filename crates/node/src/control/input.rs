@@ -1,194 +1,198 @@
-//! What `Control` is told.
+//! The configuration and the inputs of `Control`.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, NodeId};
-use meta::{ClusterKey, ClusterMap, Founder, NodeStatus, Outcome, Rejected};
+use cluster_map::{ClusterKey, ClusterMap, Founder, NodeStatus, Outcome, Rejected};
 use shard::{Refusal, Ticket};
 
 use super::admin::AdminCommand;
 use super::conflict::ClusterSide;
 
-/// What a node is told when it starts.
+/// The configuration of [`Control`](super::Control).
 #[derive(Clone, Debug)]
 pub struct ControlConfig {
-    /// What this node says of itself.
+    /// This node's description of itself, for the cluster map.
     pub local: Founder,
-    /// `discovery.hosts`, each as the peers write it, so that equal hosts are equal texts.
+    /// `discovery.hosts`, normalized so that equal hosts are equal strings on all nodes.
     pub hosts: Vec<String>,
-    /// How many shards a cluster gets that this node founds.
+    /// The number of shards of a cluster that this node bootstraps.
     pub shards: u32,
-    /// How many voters a shard of that cluster should have.
+    /// The replication factor of a cluster that this node bootstraps.
     pub replicas: u32,
-    /// So long a node is gone before its replicas are replaced.
+    /// How long a node must be down before its replicas are replaced.
     pub down_after: Duration,
     /// The time from one consistency check of a shard to the next; zero turns periodic checks off.
     pub verify_interval: Duration,
-    /// The least election timeout of replicas.
+    /// The minimum Raft election timeout.
     pub election: Duration,
-    /// So long a node that would found a cluster alone waits whether one calls that has known its address.
+    /// How long a node that would bootstrap alone first waits for members of an existing cluster to connect.
     pub listens_first: Duration,
-    /// Whether it keeps the keys of known job libraries together by itself. Cluster clients expect keys at their slots.
+    /// Whether the cluster automatically moves the keys of known job-queue libraries to one shard. That does not suit Redis Cluster
+    /// clients, which expect each key on the shard that owns its slot.
     pub places_libraries: bool,
-    /// What ids are drawn from; another one at each start.
+    /// The seed for random ids, which must differ at each start.
     pub seed: u64,
-    /// The key that this node gives to a cluster without one. Ids are public, so it does not derive from the seed.
+    /// The secret cluster key that this node proposes if its cluster has none. It does not derive from `seed`, because the ids that do
+    /// are public.
     pub key: ClusterKey,
 }
 
 impl ControlConfig {
-    /// [`ControlConfig::listens_first`] of a node that may have been a member before. Others dial again each second or two.
+    /// [`ControlConfig::listens_first`] for a node that may have been a member before. Members redial every one or two seconds.
     pub const LISTENING: Duration = Duration::from_secs(4);
 }
 
-/// What the folder of this node says of its cluster.
+/// The cluster state that was loaded from this node's data directory.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
-    /// The cluster of the identity file.
+    /// The cluster id in the identity file.
     pub cluster: Option<ClusterId>,
-    /// The last [`Action::PersistFounding`](super::Action::PersistFounding), if it was ever carried out.
+    /// The proposal of the last [`Action::PersistFounding`](super::Action::PersistFounding), if there was one.
     pub founding: Option<Vec<u8>>,
-    /// The last [`Action::KeepMap`](super::Action::KeepMap), if it is there and can be read.
+    /// The map of the last [`Action::KeepMap`](super::Action::KeepMap), if it exists and is readable.
     pub map: Option<ClusterMap>,
 }
 
-/// What an administrative command does. Each class has its own limits, so that a flood of one cannot hide another.
+/// The class of an audited admin command. Each class has its own limits in the history, so that a flood of one cannot hide another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuditClass {
-    /// It flushes, swaps or replaces whole databases.
+    /// A command that flushes, swaps or replaces whole databases.
     Data,
-    /// It changes users.
+    /// A command that changes users.
     Users,
-    /// It changes settings.
+    /// A command that changes settings.
     Settings,
-    /// It is a `PICCOLO` command, such as the removal of a node.
+    /// A `PICCOLO` command, such as the removal of a node.
     Cluster,
-    /// Anything else.
+    /// Any other admin command.
     Other,
-    /// Nothing: the node has refused it.
+    /// A command that the node has refused.
     Refused,
 }
 
-/// Something happened.
+/// An event that the driver passes to [`Control`](super::Control).
 #[derive(Clone, Debug)]
 pub enum ControlInput {
-    /// A peer has greeted: it can be sent to.
+    /// A peer has completed the handshake, so messages can be sent to it.
     Greeted(PeerInfo),
     /// The last connection to a peer is gone.
     Lost(NodeId),
-    /// A peer that has greeted says that it belongs to a cluster by now.
+    /// A connected peer announces that it has entered a cluster.
     PeerCluster {
         /// The peer.
         node: NodeId,
-        /// Its cluster.
+        /// The cluster that the peer has entered.
         cluster: ClusterId,
     },
-    /// How dialling the hosts of the configuration goes, all of them. Told when it has changed.
+    /// The connection state of all configured hosts. Passed whenever it has changed.
     Hosts(Vec<HostView>),
-    /// The body of a control item that a peer sent.
+    /// A control message from a peer.
     Message {
-        /// The peer.
+        /// The sender.
         from: NodeId,
-        /// What its [`Action::Send`](super::Action::Send) held.
+        /// The bytes of the peer's [`Action::Send`](super::Action::Send).
         bytes: Vec<u8>,
     },
     /// Some time has passed: about a heartbeat, at most a second.
     Tick,
     /// The history of events may be sent and stored. Follows a tick.
     ShareEvents,
-    /// A client has sent an administrative command: who, and which.
+    /// A client has sent an admin command. The text names the client and the command.
     Audited(AuditClass, String),
-    /// Whether this node keeps others from joining while it is the only member, because its data is incomplete.
+    /// Whether this node keeps others from joining while it is the only member, because it has yet to load the data files of a Redis.
     HoldJoins(bool),
-    /// The state of the continuous backup. Told each second, if this node has one.
-    Archive(crate::ArchiveStatus),
-    /// These requests keep spanning shards on some node.
+    /// The state of the continuous backup. Passed each second, if this node has one.
+    Archive(crate::archive::ArchiveStatus),
+    /// Samples of requests whose keys keep spanning several shards, as reported by some node.
     Spanning(base::usage::Usage),
-    /// The answer to [`ClusterView::wants_sizes`](crate::ClusterView::wants_sizes): the bytes of each slot and stem, unless a shard
-    /// did not answer.
+    /// The measurement that control has requested by [`ClusterView::wants_sizes`](crate::ClusterView::wants_sizes): the data size of each
+    /// slot and of each key prefix (*stem*). `None` if a shard did not answer.
     Measured(Option<(Vec<u64>, base::usage::StemSizes)>),
-    /// The replica of shard 0 on this node has applied this map. Told before a status in which that
-    /// replica leads and has members.
+    /// The local replica of shard 0 has applied this map. Passed before any status in which that replica leads and has a membership.
     Map(ClusterMap),
-    /// What this node has to tell of itself. Told each second from the moment on at which its replicas have
-    /// started, and when the leader of a shard has changed. The epoch in it does not matter.
+    /// This node's status. Passed each second once its replicas have started, and when the leader of a shard has changed. Control
+    /// overwrites its epoch.
     Status(NodeStatus),
-    /// The round trips to peers that are alive, as far as known. Told each second.
+    /// The known round-trip times to connected peers. Passed each second.
     RoundTrips(BTreeMap<NodeId, Duration>),
     /// The measurements of this node. Follows a tick.
     Vitals(super::Vitals),
     /// The clusters that this node has met. Passed with each status.
     Clusters {
-        /// Its own.
+        /// This node's cluster.
         own: ClusterSide,
-        /// The nodes of other clusters that it has refused since the last time, by peer address.
+        /// The nodes of other clusters that this node has refused since the last such input, by peer address.
         foreign: Vec<(String, ClusterSide)>,
     },
-    /// The nodes that it has just refused, because they run on an older copy of their data directory.
+    /// The nodes that this node has just refused, because they run on an older copy of their data directory.
     Outdated(Vec<NodeId>),
-    /// The member at that address has refused this node for the same reason.
+    /// The member at this address has refused this node, because this node runs on an older copy of its data directory.
     RefusedAsCopy(String),
-    /// This node has no cluster, and shares no password with the member of one at that address.
+    /// This node has no cluster, and cannot authenticate with the cluster member at this address, because their passwords differ.
     Unproven(String),
-    /// What became of a [`ShardOrder::Change`](super::ShardOrder::Change).
+    /// The handshake has refused the named peer, because it runs a release before 0.4.0. The text tells the operator what to do.
+    OldRelease(NodeId, String),
+    /// The result of a [`ShardOrder::Change`](super::ShardOrder::Change).
     ChangeDone {
         /// The ticket of the order.
         ticket: Ticket,
-        /// What the map made of it, or why it may not have come that far.
+        /// The map's verdict on the change, or the shard's reason why the change may not have been applied.
         outcome: Result<Result<Outcome, Rejected>, Refusal>,
     },
-    /// What came of [`ClusterView::resize_task`](crate::ClusterView::resize_task).
+    /// The driver has finished or failed a task of a resize, which it took from
+    /// [`ClusterView::resize_task`](crate::ClusterView::resize_task).
     TaskDone {
         /// The number of the task.
         number: u64,
-        /// That of this attempt.
+        /// The result of this attempt.
         outcome: super::TaskOutcome,
     },
-    /// An operator wants something; answered by [`Action::AdminReply`](super::Action::AdminReply).
+    /// An admin request, which is answered by [`Action::AdminReply`](super::Action::AdminReply).
     Admin {
-        /// Comes back with the answer.
+        /// Identifies the request in the answer.
         ticket: Ticket,
-        /// What is wanted.
+        /// The request.
         command: AdminCommand,
     },
 }
 
-/// What a peer says of itself in its greeting.
+/// A peer's description of itself in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerInfo {
-    /// Who it is.
+    /// The peer's id.
     pub node: NodeId,
-    /// Its name.
+    /// The peer's `node.name`.
     pub name: String,
-    /// Where it wants to be dialled.
+    /// The address that the peer advertises.
     pub address: String,
-    /// Its incarnation.
+    /// The peer's start count.
     pub incarnation: Incarnation,
-    /// The cluster that it belongs to.
+    /// The peer's cluster, if it has one.
     pub cluster: Option<ClusterId>,
 }
 
-/// A host of the configuration, and how dialling it goes.
+/// A configured host and its connection state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostView {
     /// As in [`ControlConfig::hosts`].
     pub host: String,
-    /// How dialling it goes.
+    /// The state of the connection to the host.
     pub state: HostState,
 }
 
-/// How dialling a host goes.
+/// The state of the connection to a configured host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostState {
-    /// There is no greeting yet.
+    /// No handshake has completed yet.
     Dialling,
     /// The latest attempt failed, for this reason.
     Failed(String),
-    /// This node greeted there.
+    /// The handshake has completed, and the host is this node id.
     Greeted(NodeId),
-    /// It is this node itself.
+    /// The host is the local node itself.
     IsSelf,
 }
 

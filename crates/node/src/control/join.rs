@@ -1,310 +1,198 @@
-//! Joining: how a node gets into the map, and how the map learns what has changed about it.
+//! Joining: how a node enters the cluster map, and how it updates its entry after a restart.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, NodeId};
-use meta::{Change, ClusterMap, Founder, NODES_MAX, Rejected};
+use cluster_map::{Change, ClusterMap, Founder, NODES_MAX, Rejected};
 
+use super::SECOND;
 use super::action::Action;
-use super::balance::Purpose;
-use super::input::PeerInfo;
+use super::bootstrap::Bootstrap;
 use super::message::Message;
-use super::{Control, SECOND};
+use super::orders::{Orders, Purpose};
+use super::output::Output;
+use super::view::View;
 
-/// What is known about joins, this node's own and others'.
+/// This node's own join request, and the requests that it handles for other nodes.
 #[derive(Debug, Default)]
 pub(super) struct Joining {
-    /// When this node asks again.
-    pub(super) ask_at: Duration,
-    /// How often it has asked: another peer each time.
+    /// When this node repeats its request.
+    ask_at: Duration,
+    /// The number of requests sent, which selects the next peer in rotation.
     asked: usize,
-    /// Why it could not join yet.
+    /// The reason of the last temporary refusal.
     refused: Option<String>,
-    /// Nodes that asked this one, and wait for a map that has them.
+    /// The nodes that have asked this node, and wait for a map that lists them.
     waiting: BTreeMap<NodeId, Founder>,
-    /// See [`ControlInput::HoldJoins`](super::ControlInput::HoldJoins).
-    pub(super) is_held: bool,
+    /// Whether this node refuses joins while it is the only member, because it has yet to load the data files of a Redis.
+    is_held: bool,
 }
 
-impl Control {
-    /// Asks a peer of the cluster to be let in.
+impl Joining {
+    /// Repeats this node's request without waiting for the next second.
+    pub(super) fn resend_now(&mut self, now: Duration) {
+        self.ask_at = now;
+    }
+
+    pub(super) fn hold(&mut self, is_held: bool) {
+        self.is_held = is_held;
+    }
+
+    /// Asks a peer of the cluster to admit this node. Returns the reason for which this node waits.
     pub(super) fn ask_to_join(
         &mut self,
+        view: &View,
         cluster: ClusterId,
-        now: Duration,
-        actions: &mut Vec<Action>,
-    ) {
-        if now >= self.joining.ask_at {
-            self.joining.ask_at = now + SECOND;
-            self.send_join(cluster, actions);
+        out: &mut Output,
+    ) -> String {
+        if view.now() >= self.ask_at {
+            self.ask_at = view.now() + SECOND;
+            self.send_join(view, cluster, out);
         }
-        let members: Vec<String> = self
-            .peers
+        let members: Vec<String> = view
+            .peers()
             .of_cluster(cluster)
             .map(|(_, peer)| peer.title())
             .collect();
         let mut reason = format!("joining cluster {cluster} of {}", members.join(", "));
-        if let Some(refused) = &self.joining.refused {
+        if let Some(refused) = &self.refused {
             reason.push_str(": ");
             reason.push_str(refused);
         }
-        self.tell_forming(reason, actions);
+        reason
     }
 
-    fn send_join(&mut self, cluster: ClusterId, actions: &mut Vec<Action>) {
-        let members: Vec<NodeId> = self
-            .peers
+    fn send_join(&mut self, view: &View, cluster: ClusterId, out: &mut Output) {
+        let members: Vec<NodeId> = view
+            .peers()
             .of_cluster(cluster)
             .map(|(node, _)| node)
             .collect();
         if members.is_empty() {
             return;
         }
-        let to = members[self.joining.asked % members.len()];
-        self.joining.asked += 1;
-        self.send(to, &Message::Join(self.config.local.clone()), actions);
+        let to = members[self.asked % members.len()];
+        self.asked += 1;
+        out.send(to, &Message::Join(view.local().clone()));
     }
 
-    /// Whether the map has of this node what it says of itself, with this start of it.
-    pub(super) fn is_noted(&self) -> bool {
-        let local = &self.config.local;
-        self.map
-            .as_ref()
-            .is_some_and(|map| map.is_up_to_date_on(local))
-    }
-
-    /// A member whose entry in the map is not what it says of itself has it brought up to date.
-    pub(super) fn rejoin(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        let Some(cluster) = self.cluster else { return };
-        if self.is_noted() {
+    /// Requests an update of this member's entry in the map, if that entry is out of date.
+    pub(super) fn rejoin(&mut self, view: &View, orders: &mut Orders, out: &mut Output) {
+        let Some(cluster) = view.cluster() else {
+            return;
+        };
+        if view.is_registered() {
             return;
         }
-        let local = &self.config.local;
-        if self.leads_meta() {
+        let local = view.local();
+        if view.leads_meta() {
             let purpose = Purpose::Join {
                 node: local.node,
                 incarnation: local.incarnation,
                 answer_to: local.node,
             };
-            self.change(Change::Join(local.clone()), purpose, now, actions);
+            orders.propose(view, Change::Join(local.clone()), purpose, out);
         } else {
-            self.send_join(cluster, actions);
+            self.send_join(view, cluster, out);
         }
     }
 
-    /// Gives an upgraded cluster its key.
-    pub(super) fn add_key(&mut self, now: Duration, actions: &mut Vec<Action>) {
-        if self.leads_meta() && self.map.as_ref().is_some_and(ClusterMap::lacks_key) {
-            self.change(Change::SetKey(self.config.key), Purpose::Plan, now, actions);
-        }
-    }
-
-    /// A node wants to be in the map, or another member passes on that it does.
-    pub(super) fn hear_join(
+    /// Handles a join request, which comes from the joining node or from a member that forwards it.
+    pub(super) fn on_join(
         &mut self,
+        view: &View,
+        orders: &mut Orders,
         from: NodeId,
         founder: Founder,
-        now: Duration,
-        actions: &mut Vec<Action>,
+        out: &mut Output,
     ) {
-        if self.cluster.is_none() {
+        if view.cluster().is_none() {
             return;
         }
         let (node, incarnation) = (founder.node, founder.incarnation);
         let start = (node, incarnation);
-        let Some(map) = &self.map else {
+        let Some(map) = view.map() else {
             let why = "the contacted node has no cluster map yet".into();
-            return self.refuse_join(from, start, false, why, actions);
+            return refuse_join(from, start, false, why, out);
         };
         if map.is_up_to_date_on(&founder) {
             if node == from {
                 let joined = Message::Joined(map.clone());
-                self.send(from, &joined, actions);
+                out.send(from, &joined);
             }
             return;
         }
         if let Err(rejected) = map.clone().apply(&Change::Join(founder.clone())) {
             let forever = is_forever(&rejected);
-            return self.refuse_join(from, start, forever, rejected.to_string(), actions);
+            return refuse_join(from, start, forever, rejected.to_string(), out);
         }
-        if self.joining.is_held && map.nodes.keys().eq([&self.node()]) {
+        if self.is_held && map.nodes.keys().eq([&view.node()]) {
             let why = "the contacted node is loading the data of a Redis".into();
-            return self.refuse_join(from, start, false, why, actions);
+            return refuse_join(from, start, false, why, out);
         }
-        if node == from && (self.joining.waiting.len() < NODES_MAX) {
-            self.joining.waiting.insert(node, founder.clone());
+        if node == from && (self.waiting.len() < NODES_MAX) {
+            self.waiting.insert(node, founder.clone());
         }
-        if self.leads_meta() {
+        if view.leads_meta() {
             let purpose = Purpose::Join {
                 node,
                 incarnation,
                 answer_to: from,
             };
-            self.change(Change::Join(founder), purpose, now, actions);
+            orders.propose(view, Change::Join(founder), purpose, out);
             return;
         }
-        match self.meta_leader() {
-            Some(leader) if node == from && leader != from && self.peers.is_alive(leader) => {
-                self.send(leader, &Message::Join(founder), actions);
+        match view.meta_leader() {
+            Some(leader) if node == from && leader != from && view.peers().is_alive(leader) => {
+                out.send(leader, &Message::Join(founder));
             }
             _ => {
                 let why = "the contacted node does not know the leader of shard 0".into();
-                self.refuse_join(from, start, false, why, actions);
+                refuse_join(from, start, false, why, out);
             }
         }
     }
 
-    fn refuse_join(
-        &self,
-        to: NodeId,
-        (node, incarnation): (NodeId, Incarnation),
-        forever: bool,
-        why: String,
-        actions: &mut Vec<Action>,
-    ) {
-        let message = Message::NotJoined {
-            node,
-            incarnation,
-            forever,
-            why,
-        };
-        self.send(to, &message, actions);
-    }
-
-    /// The map did not take a join.
-    pub(super) fn join_rejected(
+    pub(super) fn on_not_joined(
         &mut self,
-        start: (NodeId, Incarnation),
-        answer_to: NodeId,
-        rejected: &Rejected,
-        actions: &mut Vec<Action>,
-    ) {
-        let forever = is_forever(rejected);
-        if start.0 == self.node() {
-            if forever {
-                self.stop(rejected.to_string(), actions);
-            }
-        } else {
-            self.refuse_join(answer_to, start, forever, rejected.to_string(), actions);
-        }
-    }
-
-    pub(super) fn hear_not_joined(
-        &mut self,
+        view: &View,
+        bootstrap: &Bootstrap,
         from: NodeId,
         start: (NodeId, Incarnation),
-        forever: bool,
-        why: String,
-        actions: &mut Vec<Action>,
+        (forever, why): (bool, String),
+        out: &mut Output,
     ) {
         let (node, incarnation) = start;
-        if node != self.node() {
-            let waiting = self.joining.waiting.get(&node);
+        if node != view.node() {
+            let waiting = self.waiting.get(&node);
             let is_late = waiting.is_none_or(|founder| founder.incarnation != incarnation);
-            if !is_late && self.peers.is_alive(node) {
-                self.joining.waiting.remove(&node);
-                self.refuse_join(node, start, forever, why, actions);
+            if !is_late && view.peers().is_alive(node) {
+                self.waiting.remove(&node);
+                refuse_join(node, start, forever, why, out);
             }
             return;
         }
-        // What an earlier start was told, with another version or another folder, is not true of this one.
-        if incarnation != self.config.local.incarnation {
+        // A refusal of an earlier start, which may have had another version or data directory, does not apply to this one.
+        if incarnation != view.local().incarnation {
             return;
         }
-        let theirs = self.peers.get(from).and_then(|peer| peer.info.cluster);
-        if theirs.is_none() || self.cluster.is_some_and(|ours| theirs != Some(ours)) {
+        let theirs = view.peers().get(from).and_then(|peer| peer.info.cluster);
+        if theirs.is_none() || view.cluster().is_some_and(|ours| theirs != Some(ours)) {
             return;
         }
-        if forever && self.founding.agreed().is_none() {
-            return self.stop(why, actions);
+        if forever && !bootstrap.has_agreed() {
+            return out.stop(why);
         }
-        self.joining.refused = Some(why);
+        self.refused = Some(why);
     }
 
-    pub(super) fn hear_joined(&mut self, from: NodeId, map: ClusterMap, actions: &mut Vec<Action>) {
-        let theirs = self.peers.get(from).and_then(|peer| peer.info.cluster);
-        if theirs != Some(map.cluster) {
-            return;
-        }
-        if self.cluster.is_some() {
-            self.map_is_current |= map.epoch >= self.epoch();
-            return self.adopt(map, actions);
-        }
-        let is_in = map
-            .nodes
-            .get(&self.node())
-            .is_some_and(|entry| entry.incarnation == self.config.local.incarnation);
-        // A late answer must not take a node away from a cluster that it has agreed to found, nor
-        // decide for it which of two clusters is meant.
-        if !is_in || self.founding.agreed().is_some() || self.peers.clusters().len() != 1 {
-            return;
-        }
-        self.cluster = Some(map.cluster);
-        self.map_is_current = true;
-        self.forming = None;
-        let text = format!(
-            "joined cluster {} of {} nodes",
-            map.cluster,
-            map.nodes.len()
-        );
-        self.log(false, text, actions);
-        actions.push(Action::Joined {
-            cluster: map.cluster,
-            map: map.clone(),
-        });
-        actions.push(Action::SetCluster(map.cluster));
-        self.adopt(map, actions);
-    }
-
-    /// Two nodes that tell others to dial one address cannot both be reached there.
-    pub(super) fn warn_of_shared_address(&self, info: &PeerInfo, actions: &mut Vec<Action>) {
-        let local = &self.config.local;
-        let peers = self.peers.alive();
-        let peers = peers.map(|(node, peer)| (node, &peer.info.name, &peer.info.address));
-        let mut all = peers.chain([(local.node, &local.name, &local.address)]);
-        if let Some((node, name, address)) =
-            all.find(|(node, _, address)| *node != info.node && **address == info.address)
-        {
-            let text = format!(
-                "nodes {node} ({name}) and {} ({}) advertise the same address, {address}; if both are running, \
-                 give each its own discovery.advertise",
-                info.node, info.name
-            );
-            self.log(true, text, actions);
-        }
-    }
-
-    /// A warning for each name that several running nodes have.
-    pub(super) fn shared_names(&self) -> BTreeMap<&str, String> {
-        let local = &self.config.local;
-        let peers = self
-            .peers
-            .alive()
-            .map(|(_, it)| (&it.info.name, &it.info.address));
-        let mut addresses: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (name, address) in peers.chain([(&local.name, &local.address)]) {
-            addresses.entry(name).or_default().push(address);
-        }
-        addresses.retain(|_, all| all.len() > 1);
-        let warning = |(name, mut all): (_, Vec<&str>)| {
-            all.sort_unstable();
-            let text = format!(
-                "the nodes at {} have the same name, {name}, so one that restarts counts as replaced and its replicas \
-                 are copied again; give each its own node.name",
-                all.join(", ")
-            );
-            (name, text)
-        };
-        addresses.into_iter().map(warning).collect()
-    }
-
-    /// Answers those that have come into the map.
-    pub(super) fn welcome(&mut self, actions: &mut Vec<Action>) {
-        let Some(map) = &self.map else { return };
-        let peers = &self.peers;
+    /// Sends the map to the waiting nodes that it now lists.
+    pub(super) fn answer_admitted(&mut self, view: &View, out: &mut Output) {
+        let Some(map) = view.map() else { return };
+        let peers = view.peers();
         let mut welcomed = Vec::new();
-        self.joining.waiting.retain(|&node, founder| {
+        self.waiting.retain(|&node, founder| {
             let is_in = map.is_up_to_date_on(founder);
             if is_in {
                 welcomed.push(node);
@@ -312,10 +200,87 @@ impl Control {
             !is_in && peers.is_alive(node)
         });
         for node in welcomed {
-            if self.peers.is_alive(node) {
-                self.send(node, &Message::Joined(map.clone()), actions);
+            if view.peers().is_alive(node) {
+                out.send(node, &Message::Joined(map.clone()));
             }
         }
+    }
+}
+
+/// Whether this node is to adopt the map that answers its request. A node without a cluster enters the cluster of that map.
+pub(super) fn on_joined(
+    view: &View,
+    bootstrap: &Bootstrap,
+    from: NodeId,
+    map: &ClusterMap,
+    out: &mut Output,
+) -> bool {
+    let theirs = view.peers().get(from).and_then(|peer| peer.info.cluster);
+    if theirs != Some(map.cluster) {
+        return false;
+    }
+    if view.cluster().is_some() {
+        return true;
+    }
+    let is_in = map
+        .nodes
+        .get(&view.node())
+        .is_some_and(|entry| entry.incarnation == view.local().incarnation);
+    // A late answer must not make a node abandon its bootstrap proposal, or choose between two clusters.
+    if !is_in || bootstrap.has_agreed() || view.peers().clusters().len() != 1 {
+        return false;
+    }
+    let text = format!(
+        "joined cluster {} of {} nodes",
+        map.cluster,
+        map.nodes.len()
+    );
+    out.info(text);
+    out.push(Action::Joined {
+        cluster: map.cluster,
+        map: map.clone(),
+    });
+    true
+}
+
+fn refuse_join(
+    to: NodeId,
+    (node, incarnation): (NodeId, Incarnation),
+    forever: bool,
+    why: String,
+    out: &mut Output,
+) {
+    let message = Message::NotJoined {
+        node,
+        incarnation,
+        forever,
+        why,
+    };
+    out.send(to, &message);
+}
+
+/// Handles a join that the map has rejected.
+pub(super) fn on_rejected(
+    view: &View,
+    start: (NodeId, Incarnation),
+    answer_to: NodeId,
+    rejected: &Rejected,
+    out: &mut Output,
+) {
+    let forever = is_forever(rejected);
+    if start.0 == view.node() {
+        if forever {
+            out.stop(rejected.to_string());
+        }
+    } else {
+        refuse_join(answer_to, start, forever, rejected.to_string(), out);
+    }
+}
+
+/// Proposes this node's candidate for the cluster's secret key if the map lacks one, as after an upgrade.
+pub(super) fn add_key(view: &View, orders: &mut Orders, out: &mut Output) {
+    if view.leads_meta() && view.map().is_some_and(ClusterMap::lacks_key) {
+        orders.propose(view, Change::SetKey(view.config().key), Purpose::Plan, out);
     }
 }
 

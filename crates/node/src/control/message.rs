@@ -1,4 +1,4 @@
-//! What the controls of two nodes say to each other.
+//! The control messages between nodes, and their encoding.
 
 use std::collections::BTreeSet;
 
@@ -8,92 +8,93 @@ use base::layout::{
     require,
 };
 use base::{ClusterId, Incarnation, NodeId, ShardId, layout, tagged};
-use meta::{ClusterMap, DecodeError, Founder, NodeStatus};
+use cluster_map::{ClusterMap, DecodeError, Founder, NodeStatus};
 
 use super::action::ShardOrder;
 use super::admin::AdminCommand;
 use super::history::{Digest, Event};
 use super::proposal::Proposal;
 
-/// The most hosts of a list.
+/// The most hosts in a list.
 pub(super) const HOSTS_MAX: usize = 1024;
 /// The most bytes of a name, of an address, or of a host.
 const NAME_MAX_BYTES: usize = 512;
-/// The most bytes of a text for people.
+/// The most bytes of a human-readable reason.
 const TEXT_MAX_BYTES: usize = 4096;
 
-/// A message. Any of them may get lost, and whoever sends one says it again while it matters.
+/// A control message. Any message may be lost, so the sender repeats it for as long as it matters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
-    /// What a node without a cluster tells of itself.
+    /// The bootstrap configuration of a node without a cluster.
     Hosts(Introduction),
-    /// The sender agreed to this proposal.
+    /// The sender agreed to this bootstrap proposal.
     Proposal(Proposal),
     /// The sender agreed to the proposal of that cluster.
     Accepted { cluster: ClusterId },
-    /// The sender does not agree to it, at least not now.
+    /// The sender declines the proposal of that cluster, at least for now.
     Declined { cluster: ClusterId, why: String },
-    /// A node wants to join, or to have what the map says of it brought up to date.
+    /// A node asks to join, or to have its entry in the map updated.
     Join(Founder),
     /// The receiver belongs to the cluster of this map.
     Joined(ClusterMap),
     /// A node cannot join.
     NotJoined {
         node: NodeId,
-        /// That of its start that asked.
+        /// The incarnation that sent the request.
         incarnation: Incarnation,
-        /// It never will.
+        /// Whether the refusal is permanent.
         forever: bool,
         why: String,
     },
-    /// How the sender is doing.
+    /// The sender's status.
     Status(NodeStatus),
     /// A map that the receiver lacks.
     Map(ClusterMap),
-    /// What the leader of shard 0 wants of a shard that the receiver leads.
+    /// An order from the leader of shard 0 for a shard that the receiver leads.
     Order {
-        /// In which the sender leads shard 0.
+        /// The term in which the sender leads shard 0.
         term: u64,
         shard: ShardId,
         order: ShardOrder,
     },
     /// An operator's command, for the leader of shard 0.
     Command { id: u64, command: AdminCommand },
-    /// Its answer.
+    /// The answer to a `Command`.
     Answer {
         id: u64,
         answer: Result<String, String>,
     },
     /// An operator has declared these nodes lost.
     Recover(BTreeSet<NodeId>),
-    /// That of the sender's history. Answered by `Events` if the receiver's differs.
+    /// The digest of the sender's history of cluster events. Answered by `Events` if the receiver's digest differs.
     EventDigest(Digest),
     /// Events that the receiver may lack.
     Events(Vec<Event>),
-    /// That of the sender.
+    /// The sender's health record.
     Health(super::health::Health),
-    /// See [`ShardOrder::KeepLeading`].
+    /// An operator is making the receiver the leader of this shard although it is slow. It keeps the leadership unless it gets worse.
     KeepLeading(ShardId),
-    /// Those of a sender whose shards wait. Older nodes ignore it; their status answers it.
+    /// The log positions of a sender that starts no shard until its peers have confirmed that its data directory is not an old copy
+    /// (`old_copy.rs`). Older nodes ignore the message, but their status serves as the answer.
     Positions(super::old_copy::Positions),
 }
 
-/// What a node without a cluster tells of itself.
+/// The bootstrap configuration of a node without a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Introduction {
-    /// What goes into the map that it may be founded with.
+    /// The node's entry in the first map.
     pub(super) local: Founder,
-    /// Whether it has found itself among its hosts.
+    /// Whether the node is one of its own `discovery.hosts`.
     pub(super) is_founder: bool,
-    /// Its hosts, sorted, each once.
+    /// The node's hosts, sorted and deduplicated.
     pub(super) hosts: Vec<String>,
-    /// The cluster that it has agreed to found.
+    /// The cluster of the proposal that the node holds.
     pub(super) agreed: Option<ClusterId>,
-    /// What cluster it would found; none if it does not tell, as older versions.
+    /// The shape that the node would bootstrap with. Older versions do not send it.
     pub(super) shape: Option<Shape>,
 }
 
-/// What is fixed when a cluster is founded.
+/// The numbers of shards and replicas with which a cluster is bootstrapped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Shape {
     pub(super) shards: u32,
@@ -107,7 +108,7 @@ impl Message {
         Plain::encode(self)
     }
 
-    /// Reads a message; `None` if it is of a kind that is not known, which a later minor version has added.
+    /// Decodes a message. Returns `None` for an unknown kind, which a later minor version may have added.
     pub(super) fn decode(bytes: &[u8]) -> Decoded<Option<Message>> {
         match Plain::decode(bytes, WHAT) {
             Err(DecodeError::Kind { what: WHAT, .. }) => Ok(None),
@@ -143,7 +144,7 @@ tagged!(ShardOrder, "order", {
     3 => Remove { replica, voters },
     4 => Lead { to },
     5 => Check(request),
-}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Held | Retire | Reinstate | Format | Placed | Recover | Compare | Slow | KeepLeading);
+}, local: Create | Found | Shards | Destroy | Change | Hint | Progress | Busy | Quarantine | Held | Retire | Reinstate | Format | OldMember | Placed | Recover | Compare | Slow | KeepLeading);
 
 tagged!(AdminCommand, "command", {
     1 => NodeRemove(node: Name),
@@ -161,7 +162,7 @@ layout!(Introduction { local: Record<Introduced>, is_founder, hosts: List<Name>,
 );
 layout!(Shape { shards, replicas });
 
-/// What a node says of itself, checked as it arrives. Format 1 nodes send no zone.
+/// The layout of a node's description of itself, validated on arrival. Format 1 nodes send no zone.
 struct Introduced;
 
 layout!(Founder as Introduced {
@@ -169,7 +170,7 @@ layout!(Founder as Introduced {
     zone: Appended<OrZero<Name>>
 }, where "incarnation": |it| it.incarnation.0 > 0);
 
-/// A text of at most so many bytes that may be shown to people: it forges no lines of a log.
+/// A text of at most `MOST_BYTES` bytes without control characters, so that it cannot forge log lines.
 pub(super) struct Printable<const MOST_BYTES: usize>;
 pub(super) type Name = Printable<NAME_MAX_BYTES>;
 

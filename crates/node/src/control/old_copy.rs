@@ -1,35 +1,37 @@
 //! Keeps a node from serving an old copy of its data directory (ADR 60).
 //!
-//! Among several voters, an election protects the shard from one old copy. A sole voter asks nobody. So its node starts no shard until every
-//! other member has reported how far its replicas are, or has been unreachable for an election's grace period. It goes on comparing
-//! afterwards, for the members that were down. The node is [barred](Control::bar) if:
+//! If a shard has several voters, a replica with an old log cannot win an election against the others. But a sole voter needs no other
+//! vote. So its node starts no shard until every other member has reported its log positions, or has been unreachable for a *grace
+//! period* (`View::election_grace`, four election timeouts plus the interval between statuses). The node keeps comparing afterwards, for
+//! the members that were down. It stops, and is [barred](Output::bar) from restarting on this data, if:
 //! - another replica has committed an entry that the sole voter's log lacks;
-//! - another node has a newer map than the sole voter of shard 0;
-//! - a member refuses it, because it has seen a later start of the directory. That holds for any node, with or without sole voters.
+//! - this node is the sole voter of shard 0, and another node has a newer cluster map;
+//! - a member refuses the node, having seen a later start of its directory. This applies to any node, with or without sole voters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::layout::List;
 use base::{NodeId, ReplicaId, ShardId, layout};
-use meta::{ClusterMap, NodeStatus};
+use cluster_map::{ClusterMap, NodeStatus};
 use shard::{Shard, SoleLog};
 
+use super::META;
 use super::action::Action;
-use super::input::ControlInput;
 use super::message::Message;
-use super::{Control, META};
+use super::output::Output;
+use super::view::View;
 
 /// A member that is connected gets this many grace periods to report.
 const CONNECTED_GRACES: u32 = 10;
 
-const WAITING: &str = "this node is the only voter of a shard, and waits for the other nodes to confirm that its data is current";
+pub(super) const WAITING: &str = "this node is the only voter of a shard, and waits for the other nodes to confirm that its data is current";
 
-/// How far a node is: what matters here of its status. A node sends it in place of one while its shards wait.
+/// The part of a node's status that this check needs. A node sends it instead of a status while its shards wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Positions {
     pub(super) epoch: u64,
-    /// Without the quarantined ones.
+    /// The positions of all replicas that are not quarantined.
     pub(super) replicas: Vec<Position>,
 }
 
@@ -73,21 +75,22 @@ impl Positions {
 
 #[derive(Debug, Default)]
 pub(super) struct CopyCheck {
-    /// The replicas that were sole voters at the start, and that never lose committed entries.
+    /// The local replicas that were sole voters at the start. Those that may have lost unsynced entries in a crash are left out, because
+    /// a missing entry does not prove an old copy there.
     logs: BTreeMap<ShardId, (ReplicaId, SoleLog)>,
     wait: Option<Wait>,
 }
 
-/// While the shards wait. Control meanwhile changes nothing, because its orders would be lost.
+/// The state while the shards wait. Control changes nothing meanwhile, because its orders would be lost.
 #[derive(Debug)]
 struct Wait {
     /// The time of the first input, which follows the loading of the data.
     since: Option<Duration>,
     own: Positions,
-    /// The newest that any node has. It is not adopted.
+    /// The newest map that any node has sent. It is used only for the comparison, and is not adopted.
     map: ClusterMap,
     reports: BTreeMap<NodeId, Positions>,
-    /// To be evaluated when the shards start.
+    /// The peers' statuses, which are evaluated when the shards start.
     statuses: BTreeMap<NodeId, NodeStatus>,
 }
 
@@ -98,11 +101,13 @@ impl CopyCheck {
             let Some((own, log)) = self.logs.get(&it.shard) else {
                 return false;
             };
-            // A resize can remove a shard and add it again with a new log, but never shard 0.
+            // Compare only replicas of the same log: a resize can remove a shard and add it again with a new log. That never happens to
+            // shard 0, so a replica of it that is newer than the map counts too.
             let is_placed = map.placements_of(it.shard).any(|(id, _)| id == it.replica);
             let is_newer = it.shard == META && it.replica.0 >= map.next_replica;
             let starts = || log.term_starts.entries();
-            // While the shards wait, the first entry of the new term is only here.
+            // The sole voter began a new term at this start. While the shards wait, it has not sent that term's first entry to anyone.
+            // So a replica that has committed that index has an entry that the local log lacks.
             let unsent = starts().last().filter(|_| self.wait.is_some());
             (is_placed && map.is_current(it.shard, *own) || is_newer)
                 && (it.forked
@@ -115,12 +120,10 @@ impl CopyCheck {
             (theirs.epoch > epoch.max(self.wait.as_ref()?.own.epoch)).then_some(META)
         })
     }
-}
 
-impl Control {
-    /// Takes the replicas that a start has found. Returns whether they may run now; otherwise [`Action::StartShards`] follows, unless
-    /// the node stops.
-    pub(crate) fn check_copy<'s>(
+    /// Begins the check with the replicas that were recovered at startup. Returns whether they may run now. Otherwise
+    /// [`Action::StartShards`] follows, unless the node stops.
+    pub(super) fn start<'s>(
         &mut self,
         replicas: impl Iterator<Item = &'s Shard> + Clone,
         map: &ClusterMap,
@@ -139,7 +142,7 @@ impl Control {
         self.await_reports(logs.collect(), positions.collect(), map)
     }
 
-    /// See [`Control::check_copy`].
+    /// Like [`Self::start`], given the logs of the sole voters and the positions of all replicas.
     pub(super) fn await_reports(
         &mut self,
         mut logs: BTreeMap<ShardId, (ReplicaId, SoleLog)>,
@@ -156,62 +159,39 @@ impl Control {
             reports: BTreeMap::new(),
             statuses: BTreeMap::new(),
         });
-        self.copy_check = CopyCheck { logs, wait };
+        *self = CopyCheck { logs, wait };
         !waits
     }
 
     /// Whether the shards wait for the reports of other nodes.
-    pub(crate) fn awaits_reports(&self) -> bool {
-        self.copy_check.wait.is_some()
+    pub(super) fn is_waiting(&self) -> bool {
+        self.wait.is_some()
     }
 
-    /// Takes the place of the usual handling of an input while the shards wait.
-    pub(super) fn handle_waiting(&mut self, input: ControlInput, actions: &mut Vec<Action>) {
-        let now = self.now;
-        match input {
-            ControlInput::Greeted(info) => {
-                let node = info.node;
-                self.greeted(info, now, actions);
-                self.send_positions(node, actions);
-            }
-            ControlInput::Lost(node) => self.peers.lost(node, now),
-            ControlInput::Message { from, bytes } => self.heard(from, &bytes, now, actions),
-            ControlInput::Tick => {
-                self.tell_forming(WAITING.into(), actions);
-                self.dial(actions);
-            }
-            ControlInput::PeerCluster { .. }
-            | ControlInput::Hosts(_)
-            | ControlInput::RefusedAsCopy(_)
-            | ControlInput::Audited(..)
-            | ControlInput::Admin { .. } => self.take_input(input, actions),
-            _ => {}
-        }
-        self.end_wait(actions);
-    }
-
-    fn send_positions(&self, to: NodeId, actions: &mut Vec<Action>) {
-        if let Some(wait) = &self.copy_check.wait {
-            self.send(to, &Message::Positions(wait.own.clone()), actions);
-            // A node that has lost its map reports nothing until it has one, and shard 0 may be waiting here.
-            self.send(to, &Message::Map(wait.map.clone()), actions);
+    pub(super) fn send_positions(&self, to: NodeId, out: &mut Output) {
+        if let Some(wait) = &self.wait {
+            out.send(to, &Message::Positions(wait.own.clone()));
+            // Send the map too. A node that has lost its map reports nothing until it gets one, and the leader of shard 0, which would
+            // normally send it, may be the replica that is waiting here.
+            out.send(to, &Message::Map(wait.map.clone()));
         }
     }
 
-    /// A member's message while the shards wait. The others are repeated later.
-    pub(super) fn hear_waiting(
+    /// Handles a member's message while the shards wait. Other kinds of message are dropped, since their senders repeat them.
+    pub(super) fn on_message(
         &mut self,
+        view: &View,
         from: NodeId,
         message: Message,
-        actions: &mut Vec<Action>,
+        out: &mut Output,
     ) {
-        let Some(wait) = &mut self.copy_check.wait else {
+        let Some(wait) = &mut self.wait else {
             return;
         };
         match message {
             Message::Positions(theirs) => {
                 wait.reports.insert(from, theirs.clone());
-                self.answer_positions(from, &theirs, actions);
+                answer_positions(view, from, &theirs, out);
             }
             Message::Status(status) => {
                 wait.reports.insert(from, Positions::of(&status));
@@ -222,94 +202,88 @@ impl Control {
             }
             _ => return,
         }
-        let Some(wait) = &self.copy_check.wait else {
+        let Some(wait) = &self.wait else {
             return;
         };
         let lost = (wait.reports.iter())
-            .find_map(|(node, it)| Some((*node, self.copy_check.lost_shard(it, &wait.map)?)));
+            .find_map(|(node, it)| Some((*node, self.lost_shard(it, &wait.map)?)));
         if let Some((node, shard)) = lost {
-            self.bar_for_loss(node, shard, actions);
+            bar_for_loss(view, node, shard, out);
         }
     }
 
-    /// The shards of that node wait. It needs the newest map to know which replicas are those of its shards.
-    pub(super) fn answer_positions(
-        &self,
-        from: NodeId,
-        theirs: &Positions,
-        actions: &mut Vec<Action>,
-    ) {
-        if let Some(map) = self.map.as_ref().filter(|map| map.epoch > theirs.epoch) {
-            self.send(from, &Message::Map(map.clone()), actions);
-        }
-    }
-
-    /// Starts the shards if nothing more is to be expected.
-    fn end_wait(&mut self, actions: &mut Vec<Action>) {
-        let (now, grace, this) = (self.now, self.election_grace(), self.node());
-        let Some(wait) = &mut self.copy_check.wait else {
-            return;
-        };
+    /// Starts the shards if no further report is expected, and then returns the statuses that arrived during the wait.
+    pub(super) fn end_wait(
+        &mut self,
+        view: &View,
+        out: &mut Output,
+    ) -> Option<BTreeMap<NodeId, NodeStatus>> {
+        let (now, grace, this) = (view.now(), view.election_grace(), view.node());
+        let wait = self.wait.as_mut()?;
         let waited = now.saturating_sub(*wait.since.get_or_insert(now));
         let is_awaited = |node: &NodeId| match wait.reports.get(node) {
             Some(report) => report.epoch > wait.map.epoch && waited < grace,
             // A member that has yet to finish its join has no data, and reports nothing.
-            None if self.peers.is_alive(*node) => {
-                self.peers.is_of_cluster(*node, self.cluster) && waited < CONNECTED_GRACES * grace
+            None if view.peers().is_alive(*node) => {
+                view.peers().is_of_cluster(*node, view.cluster())
+                    && waited < CONNECTED_GRACES * grace
             }
             None => *node != this && waited < grace,
         };
         if wait.map.nodes.keys().any(is_awaited) {
-            return;
+            return None;
         }
         let silent = (wait.map.nodes.iter())
             .filter(|(node, _)| **node != this && !wait.reports.contains_key(node));
         let silent = Vec::from_iter(silent.map(|(_, entry)| entry.name.as_str())).join(", ");
         let statuses = std::mem::take(&mut wait.statuses);
-        (self.copy_check.wait, self.forming) = (None, None);
+        self.wait = None;
         if !silent.is_empty() {
             let text = format!(
                 "serving without comparing this node's data with {silent}, which did not answer"
             );
-            self.log(false, text, actions);
+            out.info(text);
         }
-        actions.push(Action::StartShards);
-        for (node, status) in statuses {
-            self.hear_status(node, status, actions);
-        }
+        out.push(Action::StartShards);
+        Some(statuses)
     }
 
-    /// Compares a member's status with the sole voters here. Returns whether this node may go on.
-    pub(super) fn passes_copy_check(
+    /// Compares a member's status with the local sole voters. Returns `false` if this node has to stop.
+    pub(super) fn passes(
         &self,
+        view: &View,
         from: NodeId,
         status: &NodeStatus,
-        actions: &mut Vec<Action>,
+        out: &mut Output,
     ) -> bool {
-        let map = self
-            .map
-            .as_ref()
-            .filter(|_| !self.copy_check.logs.is_empty());
-        let lost = map.and_then(|map| self.copy_check.lost_shard(&Positions::of(status), map));
+        let map = view.map().filter(|_| !self.logs.is_empty());
+        let lost = map.and_then(|map| self.lost_shard(&Positions::of(status), map));
         if let Some(shard) = lost {
-            self.bar_for_loss(from, shard, actions);
+            bar_for_loss(view, from, shard, out);
         }
         lost.is_none()
     }
+}
 
-    fn bar_for_loss(&self, node: NodeId, shard: ShardId, actions: &mut Vec<Action>) {
-        let (title, shard) = (self.title(node), shard.0);
-        let evidence = format!("{title} has writes of shard {shard} that this node has lost");
-        self.bar_as_copy(&evidence, actions);
+/// Answers a node whose shards wait with the newest map, which it needs to know the replicas of its shards.
+pub(super) fn answer_positions(view: &View, from: NodeId, theirs: &Positions, out: &mut Output) {
+    if let Some(map) = view.map().filter(|map| map.epoch > theirs.epoch) {
+        out.send(from, &Message::Map(map.clone()));
     }
+}
 
-    /// Stops this node, which runs on an old copy of its data directory.
-    pub(super) fn bar_as_copy(&self, evidence: &str, actions: &mut Vec<Action>) {
-        let why = format!(
-            "this node's data directory is an old copy: {evidence}. Move that directory aside. If the other nodes have no quorum \
-             without this one, run `piccolo recover` on one of them. Then start this node with one of them in discovery.hosts. \
-             Keep the directory: `piccolo import` reads any writes that only it has"
-        );
-        self.bar(why, actions);
-    }
+fn bar_for_loss(view: &View, node: NodeId, shard: ShardId, out: &mut Output) {
+    let (title, shard) = (view.title(node), shard.0);
+    let evidence = format!("{title} has writes of shard {shard} that this node has lost");
+    bar_as_copy(&evidence, out);
+}
+
+/// Stops this node, which runs on an old copy of its data directory.
+pub(super) fn bar_as_copy(evidence: &str, out: &mut Output) {
+    let why = format!(
+        "this node's data directory is an old copy: {evidence}. Move that directory aside. If the other nodes have no quorum \
+         without this one, run `piccolo recover` on one of them. Then start this node with one of them in discovery.hosts. \
+         Keep the directory: `piccolo import` reads any writes that only it has"
+    );
+    out.bar(why);
 }

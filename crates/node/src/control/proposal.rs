@@ -1,21 +1,21 @@
-//! A proposal to found a cluster.
+//! The bootstrap proposal.
 
 use std::collections::BTreeSet;
 
 use base::layout::{Last, List, Record, Versioned, WithVersion};
 use base::{ClusterId, NodeId, layout};
-use meta::ClusterMap;
+use cluster_map::ClusterMap;
 
 use super::message::{HOSTS_MAX, Name};
 
-/// The cluster that nodes agree to found. It is sent, and stored in the data directory.
+/// The cluster that the initial members agree to bootstrap. It is sent between them, and stored in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Proposal {
-    /// The list of hosts that all its founders have, sorted, each once.
+    /// The list of hosts that all initial members have, sorted and deduplicated.
     pub(super) hosts: Vec<String>,
-    /// The founder that drew it up.
+    /// The node that created the proposal.
     pub(super) proposer: NodeId,
-    /// The map with which the cluster begins; its nodes are the founders.
+    /// The first map of the cluster. Its nodes are the initial members.
     pub(super) map: ClusterMap,
 }
 

@@ -3,78 +3,90 @@
 use std::collections::BTreeMap;
 
 use base::{NodeId, ShardId};
-use meta::{ClusterMap, Member, Membership, NodeState, ReplicaStatus, Role};
+use cluster_map::{ClusterMap, Member, Membership, NodeState, Observed, ReplicaStatus, Role};
 use status::{Cluster, Node, Replica, Shard, Status};
 
-use super::Control;
+use super::replicas::busy_warning;
+use super::{Control, placement, resize};
 
 impl Control {
     pub(super) fn report(&self) -> Status {
-        let map = self.map.as_ref();
-        let sizes = self.shard_bytes();
+        let (view, map) = (&self.view, self.view.map());
+        let sizes = placement::shard_bytes(view);
         let shards = map.map_or_else(Vec::new, |map| {
             map.shard_ids()
                 .map(|shard| self.report_shard(map, shard, sizes.get(&shard).copied()))
                 .collect()
         });
-        let mut warnings = self.placement_warnings();
-        warnings.extend(self.shared_names().into_values());
-        warnings.extend(self.outdated_warnings());
-        warnings.extend(self.health_warnings());
-        let busy = self.leaders.iter().filter(|(_, leader)| leader.is_busy);
-        warnings.extend(busy.map(|(shard, _)| busy_warning(*shard)));
+        let observed = self.balancer.observe(view, &self.health);
+        let mut warnings = self.warnings(&observed);
+        let backup = view
+            .archive()
+            .map(|(it, since)| it.report(view.wall(), view.now().saturating_sub(*since)));
+        let (backup, warning) = backup.unzip();
+        warnings.extend(warning.flatten());
+        let nodes = self.report_nodes();
+        warnings.extend(nodes.iter().filter_map(super::clocks::warning));
+        let leaders = view
+            .leaders()
+            .iter()
+            .filter_map(|(shard, _)| view.leading(shard));
+        Status {
+            backup,
+            imports: super::imports::report(leaders.flat_map(|(_, it)| &it.imports), view.wall()),
+            cluster: Cluster {
+                id: view.cluster().map(|cluster| cluster.to_string()),
+                state: self.cluster_state().to_string(),
+                forming: self.state.forming().map(str::to_owned),
+                epoch: view.epoch(),
+                shards: map.map(|map| map.shards),
+                replicas: map.map(|map| map.replicas),
+                format: map.map(|map| map.formats),
+            },
+            node: view.node().to_string(),
+            time_unix_ms: view.wall().millis(),
+            ready: self.readiness.is_ready(),
+            warnings,
+            conflicts: self.conflicts.report(),
+            nodes,
+            shards,
+            resize: map.and_then(|map| resize::report(view, &observed, map)),
+            spanning: map.map_or_else(Vec::new, |map| self.resizer.report_spanning(view, map)),
+            suggested_shards: map.and_then(|map| resize::suggested_shards(view, map)),
+        }
+    }
+
+    fn warnings(&self, observed: &Observed) -> Vec<String> {
+        let (view, map) = (&self.view, self.view.map());
+        let mut warnings = placement::warnings(view, observed);
+        warnings.extend(view.shared_names().into_values());
+        warnings.extend(self.conflicts.outdated_warnings(view));
+        warnings.extend(self.upgrade.refusal(view).map(str::to_owned));
+        warnings.extend(self.health.warnings(view));
+        let busy = view.leaders().iter().filter(|(_, leader)| leader.is_busy);
+        warnings.extend(busy.map(|(shard, _)| busy_warning(shard)));
         for (node, entry) in map.iter().flat_map(|map| &map.nodes) {
             warnings.extend(
-                self.status_of(*node)
+                view.status_of(*node)
                     .into_iter()
                     .flat_map(|it| tier_warnings(&entry.name, it)),
             );
-            let saved = self.status_of(*node).map(|status| &status.set_aside);
+            let saved = view.status_of(*node).map(|status| &status.set_aside);
             warnings.extend(saved.filter(|it| !it.is_empty()).map(|path| format!(
                 "{} had acknowledged writes that the other replicas have lost, as by a restored disk or a power failure. Its data of \
                  that time is in {path}: `piccolo import {path} --verify` compares it. To clear this, move or delete those files",
                 entry.name
             )));
         }
-        let backup = (self.archive.as_ref())
-            .map(|(it, since)| it.report(self.wall, self.now.saturating_sub(*since)));
-        let (backup, warning) = backup.unzip();
-        warnings.extend(warning.flatten());
-        let nodes = self.report_nodes();
-        warnings.extend(nodes.iter().filter_map(super::clocks::warning));
-        let leaders = self.leaders.keys().filter_map(|shard| self.leading(*shard));
-        Status {
-            backup,
-            imports: super::imports::report(leaders.flat_map(|(_, it)| &it.imports), self.wall),
-            cluster: Cluster {
-                id: self.cluster.map(|cluster| cluster.to_string()),
-                state: self.cluster_state().to_string(),
-                forming: self.forming.clone(),
-                epoch: self.epoch(),
-                shards: map.map(|map| map.shards),
-                replicas: map.map(|map| map.replicas),
-                format: map.map(|map| map.formats),
-            },
-            node: self.node().to_string(),
-            time_unix_ms: self.wall.millis(),
-            ready: self.readiness.is_ready,
-            warnings,
-            conflicts: self.conflicts.report(),
-            nodes,
-            shards,
-            resize: map.and_then(|map| self.report_resize(map)),
-            spanning: map.map_or_else(Vec::new, |map| {
-                self.resizer.spanning.report(&map.resizing.rules, self.now)
-            }),
-            suggested_shards: map.and_then(|map| self.suggested_shards(map)),
-        }
+        warnings
     }
 
     fn report_nodes(&self) -> Vec<Node> {
-        let Some(map) = &self.map else {
+        let Some(map) = self.view.map() else {
             return self.report_met();
         };
-        let limits = self.data_memory(map, map.wanted_voters().min(map.nodes.len()));
+        let limits =
+            placement::data_memory(&self.view, map, map.wanted_voters().min(map.nodes.len()));
         let limits = BTreeMap::from_iter(limits.map(|(node, _, bytes)| (node, bytes as u64)));
         map.nodes
             .iter()
@@ -84,8 +96,9 @@ impl Control {
                     NodeState::Draining => "draining",
                     NodeState::Leaving => "leaving",
                 };
-                let (status, health) = (self.status_of(node), self.health_of(node));
-                let led = self.leaders.values().filter(|leader| leader.node == node);
+                let (status, health) =
+                    (self.view.status_of(node), self.health.of(&self.view, node));
+
                 let placed = map.shard_ids().filter_map(|it| map.placed_on(it, node));
                 Node {
                     id: node.to_string(),
@@ -97,16 +110,19 @@ impl Control {
                     format: Some(entry.formats),
                     incarnation: entry.incarnation.0,
                     state: Some(state.into()),
-                    alive: Some(self.is_up(node)),
-                    down_since_unix_ms: self.down_since(node).map(base::Timestamp::millis),
-                    round_trip_us: self.round_trip_us(node),
-                    clock_error_ms: self.is_up(node).then(|| self.clocks.error_ms(node)),
+                    alive: Some(self.view.is_up(node)),
+                    down_since_unix_ms: self
+                        .recorder
+                        .down_since(&self.view, node)
+                        .map(base::Timestamp::millis),
+                    round_trip_us: self.view.peers().round_trip_us(node),
+                    clock_error_ms: self.view.is_up(node).then(|| self.clocks.error_ms(node)),
                     replicas: Some(placed.count()),
-                    data_bytes: status.filter(|_| entry.formats > 1).map(|status| {
+                    data_bytes: status.map(|status| {
                         let sizes = status.replicas.iter().map(|replica| replica.data_bytes);
                         sizes.fold(0, u64::saturating_add)
                     }),
-                    shards_led: Some(led.count()),
+                    shards_led: Some(self.view.leaders().count_on(node)),
                     disk_free_bytes: status.map(|status| status.disk_free_bytes),
                     disk_total_bytes: status.map(|status| status.disk_total_bytes),
                     memory_bytes: status.map(|status| status.memory_bytes),
@@ -125,9 +141,9 @@ impl Control {
             .collect()
     }
 
-    /// The nodes that this one knows of without a map.
+    /// This node and its connected peers, for a status without a map.
     fn report_met(&self) -> Vec<Node> {
-        let local = &self.config.local;
+        let local = self.view.local();
         let this = Node {
             id: local.node.to_string(),
             name: local.name.clone(),
@@ -139,26 +155,21 @@ impl Control {
             alive: Some(true),
             ..Node::default()
         };
-        let others = self.peers.alive().map(|(node, peer)| Node {
+        let others = self.view.peers().alive().map(|(node, peer)| Node {
             id: node.to_string(),
             name: peer.info.name.clone(),
             address: Some(peer.info.address.clone()),
             incarnation: peer.info.incarnation.0,
             alive: Some(true),
-            round_trip_us: self.round_trip_us(node),
+            round_trip_us: self.view.peers().round_trip_us(node),
             ..Node::default()
         });
         std::iter::once(this).chain(others).collect()
     }
 
-    fn round_trip_us(&self, node: NodeId) -> Option<u64> {
-        let round_trip = self.round_trips.get(&node)?;
-        u64::try_from(round_trip.as_micros()).ok()
-    }
-
     fn report_shard(&self, map: &ClusterMap, shard: ShardId, data_bytes: Option<u64>) -> Shard {
-        let leading = self.leading(shard).map(|(_, leading)| leading);
-        let leader = self.leaders.get(&shard).map(|leader| leader.node);
+        let leading = self.view.leading(shard).map(|(_, leading)| leading);
+        let leader = self.view.leaders().get(&shard).map(|leader| leader.node);
         let placed = || {
             let members = map.placements_of(shard).map(|(replica, placement)| Member {
                 replica,
@@ -179,7 +190,7 @@ impl Control {
                 .collect()
         };
         let ranges = map.slots.ranges_of(shard);
-        let [last_check, last_mismatch] = self.report_checks(map, shard);
+        let [last_check, last_mismatch] = self.checks.report(&self.view, map, shard);
         Shard {
             shard: shard.0,
             slots: Some(
@@ -197,7 +208,7 @@ impl Control {
             busy: leading.map(|leading| leading.busy),
             keys_in_doubt: leading.map(|leading| leading.keys_in_doubt.clone()),
             data_bytes,
-            critical_zone: self.critical_zone(map, shard).map(str::to_owned),
+            critical_zone: placement::critical_zone(&self.view, map, shard).map(str::to_owned),
             members_from: leading.map_or("plan", |_| "leader").into(),
             voters: of_role(Role::Voter),
             learners: of_role(Role::Learner),
@@ -213,7 +224,7 @@ impl Control {
         member: &Member,
         leading: Option<&ReplicaStatus>,
     ) -> Replica {
-        let own = self.replica_on(member.node, shard, member.replica);
+        let own = self.view.replica_on(member.node, shard, member.replica);
         let lag = leading.and_then(|leading| {
             if leading.replica == member.replica {
                 return Some(0);
@@ -222,7 +233,8 @@ impl Control {
                 .progress
                 .iter()
                 .find(|progress| progress.replica == member.replica)?;
-            // A follower with a hung disk acknowledges nothing to a new leader.
+            // If the follower has acknowledged nothing to this leader, as when its disk hangs, use the applied index from its own
+            // status.
             let known = own
                 .filter(|_| progress.matched == 0)
                 .map_or(progress.matched, |it| it.applied);
@@ -232,17 +244,17 @@ impl Control {
             replica: member.replica.0,
             node: member.node.to_string(),
             name: name_of(map, member.node),
-            alive: Some(self.is_up(member.node)),
+            alive: Some(self.view.is_up(member.node)),
             applied: own.map(|status| status.applied),
             lag,
             quarantined: own.map(|status| status.quarantined),
             forked: own.map(|status| status.forked),
-            stuck: self.is_stuck(shard, member.replica),
+            stuck: self.state.is_stuck(&self.view, shard, member.replica),
         }
     }
 }
 
-fn report_tiers(tier: &meta::TierStatus) -> status::Tiering {
+fn report_tiers(tier: &cluster_map::TierStatus) -> status::Tiering {
     status::Tiering {
         hot_bytes: tier.memory_bytes(),
         pinned_bytes: tier.pinned_bytes(),
@@ -257,7 +269,7 @@ fn report_tiers(tier: &meta::TierStatus) -> status::Tiering {
     }
 }
 
-fn tier_warnings(name: &str, status: &meta::NodeStatus) -> Vec<String> {
+fn tier_warnings(name: &str, status: &cluster_map::NodeStatus) -> Vec<String> {
     let mut warnings = Vec::new();
     if status.tier.as_ref().is_some_and(|it| it.disk.is_full) {
         warnings.push(format!(
@@ -271,13 +283,6 @@ fn tier_warnings(name: &str, status: &meta::NodeStatus) -> Vec<String> {
         ));
     }
     warnings
-}
-
-pub(super) fn busy_warning(shard: ShardId) -> String {
-    format!(
-        "shard {} is busy: a script has run for longer than busy-reply-threshold; try SCRIPT KILL or FUNCTION KILL",
-        shard.0
-    )
 }
 
 fn name_of(map: &ClusterMap, node: NodeId) -> Option<String> {

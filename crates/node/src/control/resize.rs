@@ -1,6 +1,6 @@
-//! Drives a resize, where shard 0 is led: proposes its steps ([`ClusterMap::next_resize_step`]), and has its tasks run.
+//! Drives a resize on the leader of shard 0: proposes its steps ([`ClusterMap::next_resize_step`]), and has its tasks run.
 //!
-//! All that must survive is in the map, so any leader of shard 0 continues where the last one stopped.
+//! All durable state of a resize is in the map, so any leader of shard 0 continues where the last one stopped.
 
 mod libraries;
 mod request;
@@ -8,39 +8,42 @@ mod spanning;
 
 use std::time::Duration;
 
-use base::{Feature, Reconciled, ShardId};
-use meta::{
+use base::{Reconciled, ShardId};
+use cluster_map::{
     Change, Choice, ClusterMap, Next, NodeState, Observed, PlanConfig, Resize, ResizeChange,
     RuleChange, Rules, Task, Wait, Work, Workload,
 };
 
+use super::orders::{Orders, Purpose};
+use super::output::Output;
+use super::view::View;
+
 pub(super) use request::list_families;
 
-use super::Control;
-use super::action::Action;
-use super::balance::Purpose;
-
-/// The most bytes of a reason in the map.
+/// The most bytes of a failure reason in the map.
 const REASON_BYTES: usize = 512;
 
-/// The result of a task, which only a survey has, or why it has failed.
+/// The outcome of a resize task, or why it has failed. Only `Work::Survey`, which finds the owner of each slot after a recovery, returns
+/// a value.
 pub type TaskOutcome = Result<Option<Reconciled>, String>;
 
 #[derive(Debug, Default)]
 pub(super) struct Resizer {
-    /// An operator's request that the map lacks so far.
+    /// An operator's request that is not in the map yet.
     request: Option<Request>,
-    /// The last task that ran here, by its number, and what came of it.
+    /// The number and the outcome of the last task that ran on this node.
     outcome: Option<(u64, TaskOutcome)>,
-    /// The last step that was proposed, by the version that it was made for, and when.
+    /// The resize version for which the last step was proposed, and the time of that proposal.
     proposed: Option<(u64, Duration)>,
-    /// The next step may follow from any status.
-    pub(super) awaits_statuses: bool,
-    pub(super) spanning: spanning::Spanning,
+    /// Whether any new status may enable the next step.
+    awaits_statuses: bool,
+    /// Whether a request or the outcome of a task has arrived since the balancer's last round.
+    is_due: bool,
+    spanning: spanning::Spanning,
     libraries: libraries::Libraries,
 }
 
-/// What an operator asks for.
+/// The target of an operator's request.
 #[derive(Debug)]
 pub(super) enum Goal {
     Shards(u32),
@@ -48,7 +51,8 @@ pub(super) enum Goal {
 }
 
 impl Goal {
-    /// Whether the map has all that it has chosen. A change of rules is a resize too, so the target alone does not show that.
+    /// Whether the map has accepted this goal: it has the goal's number of shards as its target, and the `chosen` rules of key families.
+    /// The number alone is not enough, because a resize may change only the rules.
     fn is_accepted(&self, map: &ClusterMap, chosen: &Rules) -> bool {
         let has_target = match self {
             Goal::Shards(shards) => map.resize().is_some_and(|it| it.shards == *shards),
@@ -57,12 +61,12 @@ impl Goal {
         has_target && *chosen == map.resizing.rules
     }
 
-    /// The number of shards and the rules that it leads to.
+    /// The number of shards and the rules that this goal leads to.
     fn choose(&self, map: &ClusterMap, workload: &Workload) -> (u32, Choice) {
         let present = &map.resizing.rules;
         let (shards, rules) = match *self {
             Goal::Rules(ref change) => (target_of(map), present.changed(change)),
-            Goal::Shards(shards) if shards > 1 && map.format().has(Feature::Families) => {
+            Goal::Shards(shards) if shards > 1 => {
                 return (
                     shards,
                     present.observe(workload, &map.future_slots(), shards),
@@ -91,12 +95,13 @@ struct Request {
     slot_bytes: Vec<u64>,
     workload: Workload,
     until: Duration,
-    /// The term of shard 0 in which this node took it.
+    /// The term of shard 0 in which this node accepted the request.
     term: Option<u64>,
 }
 
 impl Request {
-    /// After a change of term, another leader may have run this request and later ones.
+    /// Whether the request has expired or is in the map. It also ends with the term of shard 0: another leader may since have carried
+    /// out this request and later ones, which repeating it would undo.
     fn is_over(&self, now: Duration, term: Option<u64>, map: &ClusterMap) -> bool {
         now >= self.until
             || term != self.term
@@ -104,48 +109,59 @@ impl Request {
     }
 }
 
-impl Control {
+impl Resizer {
     /// The task that this node is to run.
-    pub fn resize_task(&self) -> Option<Task> {
-        let task = self.map.as_ref()?.resize()?.task?;
-        let is_done =
-            matches!(self.resizer.outcome, Some((number, Ok(_))) if number == task.number);
-        (self.leads_meta() && !is_done).then_some(task)
+    pub(super) fn task(&self, view: &View) -> Option<Task> {
+        let task = view.map()?.resize()?.task?;
+        let is_done = matches!(self.outcome, Some((number, Ok(_))) if number == task.number);
+        (view.leads_meta() && !is_done).then_some(task)
     }
 
-    /// Whether [`Self::advance_resize`] has anything to look at.
-    pub(super) fn is_resizing(&self) -> bool {
-        self.resizer.request.is_some()
-            || self.resizer.awaits_statuses
-            || self.map.as_ref().is_some_and(|map| map.resize().is_some())
+    /// Whether [`Self::advance`] may have work to do.
+    pub(super) fn is_resizing(&self, view: &View) -> bool {
+        self.request.is_some()
+            || self.awaits_statuses
+            || view.map().is_some_and(|map| map.resize().is_some())
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        self.is_due
+    }
+
+    pub(super) fn clear_due(&mut self) {
+        self.is_due = false;
+    }
+
+    pub(super) fn awaits_statuses(&self) -> bool {
+        self.awaits_statuses
     }
 
     pub(super) fn task_done(&mut self, number: u64, outcome: TaskOutcome) {
-        self.resizer.outcome = Some((number, outcome));
-        self.balance_is_due = true;
+        self.outcome = Some((number, outcome));
+        self.is_due = true;
     }
 
-    /// Proposes the next step, if there is one. For the leader of shard 0, with a current map.
-    pub(super) fn advance_resize(
+    /// Proposes the next step, if there is one. The caller must lead shard 0 and have the current map.
+    pub(super) fn advance(
         &mut self,
+        view: &View,
+        orders: &mut Orders,
         observed: &Observed,
         config: &PlanConfig,
-        actions: &mut Vec<Action>,
+        out: &mut Output,
     ) {
-        let Some(map) = &self.map else { return };
-        let (version, now) = (map.resizing.version, self.now);
-        let term = self.meta_term();
-        self.resizer
-            .request
-            .take_if(|it| it.is_over(now, term, map));
-        self.resizer.awaits_statuses = false;
-        // Of several steps for one version, only the first would take effect.
+        let Some(map) = view.map() else { return };
+        let (version, now) = (map.resizing.version, view.now());
+        let term = view.meta_term();
+        self.request.take_if(|it| it.is_over(now, term, map));
+        self.awaits_statuses = false;
+        // Wait for the step already proposed for this version of the resize: only the first such step can take effect.
         let is_pending = |(of, at)| of == version && now < at + super::SECOND;
-        if self.resizer.proposed.is_some_and(is_pending) {
+        if self.proposed.is_some_and(is_pending) {
             return;
         }
-        let Some(change) = self.resize_step(map, observed, config) else {
-            self.resizer.awaits_statuses = map.resize().is_some_and(|it| it.task.is_none());
+        let Some(change) = self.next_step(view, map, observed, config) else {
+            self.awaits_statuses = map.resize().is_some_and(|it| it.task.is_none());
             return;
         };
         let text = match &change {
@@ -154,27 +170,23 @@ impl Control {
             ResizeChange::Finish => Some(format!("resized to {} shards", map.shards)),
             _ => None,
         };
-        self.resizer.proposed = Some((version, now));
+        self.proposed = Some((version, now));
         let change = Change::Resize { version, change };
-        if self.change(change, Purpose::Plan, now, actions)
+        if orders.propose(view, change, Purpose::Plan, out)
             && let Some(text) = text
         {
-            self.log(false, text, actions);
+            out.info(text);
         }
     }
 
-    fn resize_step(
+    fn next_step(
         &self,
+        view: &View,
         map: &ClusterMap,
         observed: &Observed,
         config: &PlanConfig,
     ) -> Option<ResizeChange> {
-        if let Some(request) = self
-            .resizer
-            .request
-            .as_ref()
-            .filter(|_| !map.is_recovering())
-        {
+        if let Some(request) = self.request.as_ref().filter(|_| !map.is_recovering()) {
             let (shards, Choice { rules, .. }) = request.goal.choose(map, &request.workload);
             let moves =
                 (map.plan_layout(shards, &rules, &request.slot_bytes, &request.workload)).moves;
@@ -190,16 +202,16 @@ impl Control {
         let resize = map.resize()?;
         match map.next_resize_step(observed, config)? {
             Next::Change(ResizeChange::Begin(Work::Equip | Work::Retire { .. }))
-                if !self.have_all_routes(map) =>
+                if !have_all_routes(view, map) =>
             {
                 None
             }
             Next::Change(change) => Some(change),
             Next::Remove(keep) => {
-                let reached = self.reached_from(keep);
+                let reached = reached_from(view, keep);
                 Some(ResizeChange::RemoveShards { keep, reached })
             }
-            Next::Run => match self.resizer.outcome.as_ref()? {
+            Next::Run => match self.outcome.as_ref()? {
                 (number, _) if *number != resize.task?.number => None,
                 (_, Ok(Some(found))) => Some(map.reconciliation(found.clone())),
                 (_, Ok(None)) => Some(ResizeChange::End),
@@ -212,79 +224,85 @@ impl Control {
         }
     }
 
-    /// The highest term and log index that the shards from this one on are known to have reached.
-    pub(super) fn reached_from(&self, shard: u32) -> (u64, u64) {
-        let replicas = self.replicas().filter(|(_, it)| it.shard.0 >= shard);
-        replicas.fold((0, 0), |(term, index), (_, it)| {
-            (it.term.max(term), it.last.max(index))
-        })
+    pub(super) fn report_spanning(&self, view: &View, map: &ClusterMap) -> Vec<status::Spanning> {
+        self.spanning.report(&map.resizing.rules, view.now())
     }
+}
 
-    /// Whether all live nodes know the present shards and their slots.
-    fn have_all_routes(&self, map: &ClusterMap) -> bool {
-        let mut others = self.statuses().filter(|(node, _)| *node != self.node());
-        others
-            .all(|(node, it)| it.epoch >= map.resizing.routed_at || !map.nodes.contains_key(&node))
-    }
+/// The highest term and log index that the shards with the number `shard` or higher are known to have reached.
+pub(super) fn reached_from(view: &View, shard: u32) -> (u64, u64) {
+    let replicas = view.replicas().filter(|(_, it)| it.shard.0 >= shard);
+    replicas.fold((0, 0), |(term, index), (_, it)| {
+        (it.term.max(term), it.last.max(index))
+    })
+}
 
-    /// The progress of the resize, if there is one.
-    pub(super) fn report_resize(&self, map: &ClusterMap) -> Option<status::Resize> {
-        let resize = map.resize()?;
-        let (slots_moved, bytes_moved) = resize.progress();
-        let step = match resize.remaining.is_empty() && resize.moving().is_none() {
-            _ if map.is_recovering() => "recovering",
-            _ if map.shards < resize.shards => "adding shards",
-            _ if !resize.is_equipped => "preparing shards",
-            false => "moving slots",
-            true if map.shards > resize.shards => "removing shards",
-            true => "finishing",
-        };
-        let left = resize.remaining.iter().copied().chain(resize.moving());
-        Some(status::Resize {
-            shards: resize.shards,
-            slots: resize.slots,
-            slots_moved,
-            bytes: resize.bytes,
-            bytes_moved,
-            family_moves_left: left.filter(|it| !it.family.is_empty()).count() as u64,
-            step: step.into(),
-            waiting: self.why_resize_waits(map, resize),
-        })
-    }
+/// Whether all live nodes know the present shards and their slots.
+fn have_all_routes(view: &View, map: &ClusterMap) -> bool {
+    let mut others = view.statuses().filter(|(node, _)| *node != view.node());
+    others.all(|(node, it)| it.epoch >= map.resizing.routed_at || !map.nodes.contains_key(&node))
+}
 
-    fn why_resize_waits(&self, map: &ClusterMap, resize: &Resize) -> Option<String> {
-        let observed = self.observed(self.now);
-        let config = PlanConfig::new(self.config.down_after);
-        let wait = match map.next_resize_step(&observed, &config)? {
-            _ if !observed.shards.contains_key(&super::META) => Some(Wait::NoLeader(super::META)),
-            Next::Wait(wait) => Some(wait),
-            Next::Run if !resize.failure.is_empty() => map.obstacle(resize.task?.work, &observed),
-            _ => None,
-        };
-        let name = |node| map.nodes.get(&node).map_or("?", |entry| &entry.name);
-        Some(match wait {
-            Some(Wait::NoNodes) => "no node can take a new replica".to_owned(),
-            Some(Wait::NoLeader(ShardId(shard))) => format!("shard {shard} has no leader"),
-            Some(Wait::DiskFull(ShardId(shard), node)) => format!(
-                "the disk of node {}, which holds shard {shard}, is nearly full",
-                name(node)
-            ),
-            None if resize.failure.is_empty() => return None,
-            None => resize.failure.clone(),
-        })
-    }
+/// The progress of the resize, if there is one.
+pub(super) fn report(view: &View, observed: &Observed, map: &ClusterMap) -> Option<status::Resize> {
+    let resize = map.resize()?;
+    let (slots_moved, bytes_moved) = resize.progress();
+    let step = match resize.remaining.is_empty() && resize.moving().is_none() {
+        _ if map.is_recovering() => "recovering",
+        _ if map.shards < resize.shards => "adding shards",
+        _ if !resize.is_equipped => "preparing shards",
+        false => "moving slots",
+        true if map.shards > resize.shards => "removing shards",
+        true => "finishing",
+    };
+    let left = resize.remaining.iter().copied().chain(resize.moving());
+    Some(status::Resize {
+        shards: resize.shards,
+        slots: resize.slots,
+        slots_moved,
+        bytes: resize.bytes,
+        bytes_moved,
+        family_moves_left: left.filter(|it| !it.family.is_empty()).count() as u64,
+        step: step.into(),
+        waiting: why_resize_waits(view, observed, map, resize),
+    })
+}
 
-    /// One shard per node, if there are too few replicas for all live members to have one.
-    pub(super) fn suggested_shards(&self, map: &ClusterMap) -> Option<usize> {
-        let nodes = map.nodes.iter();
-        let members =
-            nodes.filter(|(node, it)| it.state == NodeState::Member && self.is_up(**node));
-        let members = members.count();
-        // A sole voter has a standby.
-        let copies = members.min(map.replicas as usize);
-        let has_idle = copies * (map.shards as usize) < members;
-        (has_idle && map.resize().is_none() && map.format().has(Feature::Resize)).then_some(members)
-    }
+fn why_resize_waits(
+    view: &View,
+    observed: &Observed,
+    map: &ClusterMap,
+    resize: &Resize,
+) -> Option<String> {
+    let config = PlanConfig::new(view.config().down_after);
+    let wait = match map.next_resize_step(observed, &config)? {
+        _ if !observed.shards.contains_key(&super::META) => Some(Wait::NoLeader(super::META)),
+        Next::Wait(wait) => Some(wait),
+        Next::Run if !resize.failure.is_empty() => map.obstacle(resize.task?.work, observed),
+        _ => None,
+    };
+    let name = |node| map.nodes.get(&node).map_or("?", |entry| &entry.name);
+    Some(match wait {
+        Some(Wait::NoNodes) => "no node can take a new replica".to_owned(),
+        Some(Wait::NoLeader(ShardId(shard))) => format!("shard {shard} has no leader"),
+        Some(Wait::DiskFull(ShardId(shard), node)) => format!(
+            "the disk of node {}, which holds shard {shard}, is nearly full",
+            name(node)
+        ),
+        None if resize.failure.is_empty() => return None,
+        None => resize.failure.clone(),
+    })
+}
+
+/// Suggests one shard per node, if there are too few replicas for every live member to have one.
+pub(super) fn suggested_shards(view: &View, map: &ClusterMap) -> Option<usize> {
+    let nodes = map.nodes.iter();
+    let members = nodes.filter(|(node, it)| it.state == NodeState::Member && view.is_up(**node));
+    let members = members.count();
+    // With a replication factor of 2, the second copy is a learner, not a voter, but it occupies a node too.
+    let copies = members.min(map.replicas as usize);
+    let has_idle = copies * (map.shards as usize) < members;
+    (has_idle && map.resize().is_none()).then_some(members)
 }
 
 #[cfg(test)]
@@ -294,7 +312,7 @@ mod tests {
     use super::*;
 
     fn resizing_to(shards: u32) -> ClusterMap {
-        let founder = meta::Founder {
+        let founder = cluster_map::Founder {
             node: NodeId(1),
             incarnation: Incarnation(1),
             lineage: Lineage::default(),

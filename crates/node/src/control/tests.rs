@@ -1,14 +1,15 @@
 mod admin;
+mod bootstrap;
 mod consistency;
 mod disk;
 mod events;
-mod founding;
 mod health;
 mod joining;
 mod machine;
 mod messages;
 mod network;
 mod old_copy;
-mod random_founding;
+mod random_bootstrap;
 mod spread;
 mod toy;
+mod upgrade;

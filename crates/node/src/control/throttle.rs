@@ -5,12 +5,15 @@
 
 use std::time::Duration;
 
-use super::{Control, SECOND};
+use cluster_map::ClusterMap;
 
-/// The pause is a millisecond for each this many pairs of a node and a shard, so small clusters have none.
+use super::SECOND;
+
+/// The pause is one millisecond per this many (node, shard) pairs, so small clusters have none.
 const PAIRS_PER_MILLISECOND: u64 = 50;
 
-/// Runs work at once if it has not run lately, and otherwise once for all requests when the pause is over.
+/// Lets work run at once if the pause since its last run is over. Otherwise all requests are merged into one run at the end of the
+/// pause.
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     is_requested: bool,
@@ -40,13 +43,8 @@ impl Throttle {
     }
 }
 
-impl Control {
-    /// The pause of all throttles: 256 ms for 50 nodes and 256 shards.
-    pub(super) fn pause(&self) -> Duration {
-        let pairs = self
-            .map
-            .as_ref()
-            .map_or(0, |map| map.nodes.len() as u64 * u64::from(map.shards));
-        Duration::from_millis(pairs / PAIRS_PER_MILLISECOND).min(SECOND)
-    }
+/// The pause for a cluster of that size: 256 ms for 50 nodes and 256 shards.
+pub(super) fn pause_for(map: &ClusterMap) -> Duration {
+    let pairs = map.nodes.len() as u64 * u64::from(map.shards);
+    Duration::from_millis(pairs / PAIRS_PER_MILLISECOND).min(SECOND)
 }

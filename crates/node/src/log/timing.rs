@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-/// How long the disk takes.
+/// The latency of the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskDelay {
     /// The duration of the last write and sync, or the age of the unfinished one if that is longer.
     pub time: Duration,
-    /// The part of that which a healthy disk may need for so much data.
+    /// The part of `time` that a healthy disk may need for that amount of data.
     pub allowance: Duration,
     /// Whether the operation has not finished.
     pub is_unfinished: bool,
@@ -16,15 +16,15 @@ pub struct DiskDelay {
 #[derive(Default)]
 pub(super) struct Timing {
     began: Option<Duration>,
-    /// Of the step in progress.
+    /// The allowance of the step in progress.
     pub(super) allowance: Duration,
     last: DiskDelay,
-    /// The last write that a shard has made itself, unless there was a probe since.
+    /// The delay of the last append that a shard wrote directly, bypassing the writer. `NodeLog::request_probe` resets it.
     pub(super) direct: DiskDelay,
 }
 
 impl Timing {
-    /// A step begins, and so the sync of the previous one has ended.
+    /// Starts timing a step, which also ends the timing of the previous step's sync.
     pub(super) fn begin(&mut self, now: Duration) {
         if let Some(ended) = self.current(now) {
             self.last = DiskDelay {
@@ -35,7 +35,7 @@ impl Timing {
         (self.began, self.allowance) = (Some(now), Duration::ZERO);
     }
 
-    /// The step has nothing to sync.
+    /// Discards the timing of a step that has nothing to sync.
     pub(super) fn cancel(&mut self) {
         self.began = None;
     }
@@ -53,7 +53,8 @@ impl Timing {
         let unexplained = |it: &DiskDelay| (it.time.saturating_sub(it.allowance), it.time);
         let sync = current.unwrap_or(self.last);
         let worse = std::cmp::max_by_key(self.direct, sync, unexplained);
-        // Peers compare their delays with the whole time, which a quick direct write must not hide.
+        // Report at least the time of the sync, even if the direct write was worse relative to its allowance, because peers compare
+        // their own delays with `time`. The allowance grows by the same amount, so the excess stays the same.
         let hidden = sync.time.saturating_sub(worse.time);
         DiskDelay {
             time: worse.time + hidden,

@@ -1,30 +1,31 @@
 //! Divides the excess of a node over `maxmemory` among its shards.
 //!
-//! The largest shards give up data, down to a common level. That depends on their sizes alone, so leaders on different nodes
-//! agree on it without messages, and a leader that asks again does not take over the share of a slower one.
+//! The largest shards evict until they are all the same size. That size depends only on the sizes of the shards, so leaders on different
+//! nodes agree on it without messages. And a leader that has evicted its share gets none of the share that a slower leader has yet to
+//! evict.
 
 use std::collections::BTreeMap;
 
 use base::{NodeId, ShardId};
+use cluster_map::NodeStatus;
 use keyspace::Coldness;
-use meta::NodeStatus;
 
-/// What a replica on this node has reported after its last turn.
+/// The memory usage of a local replica after its last turn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
     pub(crate) used_bytes: usize,
-    /// Its size as statuses report it, without the overhead of tables.
+    /// The data size as statuses report it, without the overhead of tables.
     pub(crate) data_bytes: usize,
     /// The memory that the shard's leader can evict; 0 without a leader.
     pub(crate) evictable_bytes: usize,
-    /// If the shard has lost keys to eviction between its last two ticks: the coldness of its next ones.
+    /// If the shard has evicted keys between its last two ticks: how cold (little used) the keys are that it would evict next.
     pub(crate) evicts_at: Option<Coldness>,
 }
 
-/// See the module.
+/// The sizes of local and remote replicas, from which each shard's share of an eviction follows.
 #[derive(Debug, Default)]
 pub(crate) struct Shares {
-    /// Empty unless several shards evict.
+    /// The usage of each local replica. Empty unless several shards evict.
     local: BTreeMap<ShardId, Usage>,
     /// The data sizes of each live node's replicas, from its last status.
     reported: BTreeMap<NodeId, Vec<(ShardId, usize)>>,
@@ -50,14 +51,15 @@ impl Shares {
             .collect();
     }
 
-    /// The part of this node's excess that is for other shards to evict, if `shard` can evict `own_bytes`.
+    /// The part of this node's excess that other shards must evict, if `shard` can evict `own_bytes`.
     pub(crate) fn of_others(&self, shard: ShardId, own_bytes: usize, excess: usize) -> usize {
         let others = self.local.iter().filter(|(other, _)| **other != shard);
         let others = others.map(|(_, usage)| usage.evictable_bytes);
         of_others(others.collect(), own_bytes, excess)
     }
 
-    /// The share of `shard` in the excess of another node. It is 0 if that node holds only shards that this one holds too.
+    /// The bytes that `shard` must evict because another `node` exceeds `limit_bytes`. Returns 0 if all shards of that node are on this
+    /// node too, since this node's own excess then covers it.
     pub(crate) fn at_node(&self, node: NodeId, shard: ShardId, limit_bytes: usize) -> usize {
         let (Some(replicas), Some(own)) = (self.reported.get(&node), self.local.get(&shard)) else {
             return 0;
@@ -68,7 +70,8 @@ impl Shares {
         let here = self.local.values();
         let data: usize = here.clone().map(|usage| usage.data_bytes).sum();
         let all: usize = here.map(|usage| usage.used_bytes).sum();
-        // Unknown shards are taken to have the overhead of those here, and a little more, so that the other node ends below its limit.
+        // Statuses report data sizes without overhead. For shards that are not on this node, assume the local ratio of memory to data,
+        // plus 3 %, so that the other node ends up below its limit.
         let percent = (all * 100 / data.max(1)).clamp(100, 200) + 3;
         let (mut used, mut others) = (own.used_bytes, Vec::new());
         for (other, data_bytes) in replicas.iter().filter(|(other, _)| *other != shard) {
@@ -80,27 +83,28 @@ impl Shares {
         excess - of_others(others, own.evictable_bytes, excess)
     }
 
-    /// Whether a shard is losing keys that are clearly worth more than those of that coldness.
+    /// Whether a shard is evicting keys that are clearly warmer than `coldness`.
     pub(crate) fn evicts_warmer_than(&self, coldness: Coldness) -> bool {
         let mut evicting = self.local.values().filter_map(|usage| usage.evicts_at);
         evicting.any(|other| coldness.clearly_exceeds(other))
     }
 }
 
-/// Notices an excess that other leaders do not evict, for example because they underestimate this node.
+/// Detects an excess that other leaders do not evict, for example because they underestimate this node.
 #[derive(Debug, Default)]
 pub(crate) struct Overdue {
-    /// The least excess since the node last was within its limit.
+    /// The smallest excess since the node last was within its limit.
     least_bytes: usize,
-    /// The ticks since it fell.
+    /// The ticks since `least_bytes` last fell.
     ticks: u32,
 }
 
 impl Overdue {
-    /// At the default heartbeat, other leaders have received several statuses by then.
+    /// An excess is overdue once it has not fallen for this many ticks. At the default heartbeat, other leaders have received several
+    /// statuses of this node by then.
     const TICKS: u32 = 30;
 
-    /// Takes the node's excess at a tick. Returns the bytes that its own leaders must evict regardless of shares.
+    /// Records the node's excess at a tick. Returns the bytes that the node's own leaders must evict regardless of shares.
     pub(crate) fn tick(&mut self, excess: usize) -> usize {
         if excess == 0 {
             *self = Overdue::default();
@@ -116,7 +120,8 @@ impl Overdue {
     }
 }
 
-/// What the `others` hold above the level to which all must fall to free `excess`. At most `excess`.
+/// The part of `excess` that the shards of the sizes `others` must evict, if the largest shards, possibly including the one of size
+/// `own`, are all reduced to one size. At most `excess`.
 pub(crate) fn of_others(mut others: Vec<usize>, own: usize, excess: usize) -> usize {
     others.push(own);
     let mut sizes = others;

@@ -1,31 +1,35 @@
-//! The limits of nodes with tiering, and what each node holds.
+//! The limits of nodes with tiering, and the data sizes of each node.
 //!
-//! Below its memory limit, such a node has two marks. It spills down to the lower one, the *target*. Above the upper one,
-//! writes wait for that. It is full when its pinned data reaches the memory limit, or all its data exceeds the target by three
-//! quarters of the disk limit. The last quarter is for deleted values and their compaction.
+//! Such a node has two marks below its memory limit. It spills values to disk until it is down to the lower mark, the *target*. Above
+//! the upper mark, writes wait for spilling.
+//!
+//! The node is full when its *pinned* data, which cannot spill, reaches the memory limit. It is also full when all its data exceeds the
+//! target plus three quarters of the disk limit. The last quarter is for deleted values and their compaction.
 
 use std::collections::BTreeMap;
 use std::sync::MutexGuard;
 use std::sync::atomic::Ordering::Relaxed;
 
 use base::{NodeId, ShardId, lock};
+use cluster_map::{NodeStatus, ShardTiers, TierDisk, TierStatus, TierUsage};
 use keyspace::{Measure, ShardState};
-use meta::{NodeStatus, ShardTiers, TierDisk, TierStatus, TierUsage};
 
 use super::{NodeMemory, data_limit_bytes};
 
-/// The marks and the memory limit are an eighth of it apart, and at most this.
+/// The memory limit, the upper mark and the target are one gap apart. The gap is an eighth of the limit, and at most this.
 const GAP_BYTES: usize = 256 << 20;
-/// See [`yielded_bytes`].
-const ROOM_BYTES: usize = 384 << 20;
+/// The memory that a small process tries to keep free below its limit by spilling more, but at most 3/8 of that limit. See
+/// [`yielded_bytes`].
+const HEADROOM_BYTES: usize = 384 << 20;
 
 #[derive(Debug, Default)]
 pub(crate) struct Tiers {
-    /// That of this node, if it has tiering.
+    /// The disk usage of this node, if it has tiering.
     pub(crate) disk: Option<TierDisk>,
     /// The replicas here whose shards have a node with tiering, as of their last turns.
     pub(crate) local: BTreeMap<ShardId, Sizes>,
-    /// A node that is down keeps its last report, because it has to catch up later.
+    /// The disk usage and replica sizes from each node's last status. A node that is down keeps its last report, because it has to catch
+    /// up later.
     pub(crate) reports: BTreeMap<NodeId, Report>,
 }
 
@@ -36,14 +40,15 @@ pub(crate) struct Report {
     pub(crate) shards: Vec<(ShardId, Sizes)>,
 }
 
-/// The size of a replica by each [`Measure`].
+/// The size of a replica: its present `memory`, and its size by each [`Measure`]. `whole` is its memory if nothing spills, `pinned` is its
+/// memory if all that can spill does, and `stored` is its present memory plus its values on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Sizes {
     pub(crate) memory: usize,
     whole: usize,
     pinned: usize,
     stored: usize,
-    /// The part of it that its leader can evict.
+    /// The fraction of the data that the shard's leader can evict.
     pub(crate) evictable: f64,
 }
 
@@ -60,7 +65,7 @@ impl Sizes {
         }
     }
 
-    /// Those of each replica in a status. Nothing of a node without tiering is known to spill.
+    /// The sizes of each replica in a status. All data of a node without tiering counts as pinned.
     pub(crate) fn reported(status: &NodeStatus) -> impl Iterator<Item = (ShardId, Sizes)> {
         /// Sums of reported sizes must not overflow.
         const BYTES_MAX: u64 = 1 << 48;
@@ -114,7 +119,8 @@ impl std::iter::Sum for Sizes {
 impl Tiers {
     pub(super) fn set_statuses(&mut self, statuses: &[(NodeId, &NodeStatus)]) {
         self.reports.values_mut().for_each(|it| it.is_live = false);
-        // A node that is starting reports neither replicas nor tiering. Taken at its word, it would have all cold keys evicted.
+        // Ignore a node that is still starting: it reports neither replicas nor tiering. It would seem to have to hold all data in
+        // memory, so leaders would evict the cold keys.
         for (node, status) in statuses.iter().filter(|it| !it.1.replicas.is_empty()) {
             let report = Report {
                 is_live: true,
@@ -125,7 +131,8 @@ impl Tiers {
         }
     }
 
-    /// The sizes of a node's replicas beside that of `shard`. Those here are newer than any report, and stand in for their peers.
+    /// The sizes of a node's replicas other than that of `shard`. The size of a local replica replaces the reported one, because it is
+    /// newer.
     pub(crate) fn beside(&self, node: NodeId, shard: ShardId) -> impl Iterator<Item = Sizes> {
         let reported = self
             .reports
@@ -151,34 +158,36 @@ pub fn spill_target_bytes(maxmemory: usize, process_bytes: usize) -> usize {
     data_limit_bytes(maxmemory, process_bytes).map_or(usize::MAX, |it| it - 2 * gap_bytes(it))
 }
 
-/// The part of a target that a process gives up: none while it has its room free, and all once a third of that is left.
+/// The amount by which a process lowers its spill target when resident memory nears the process limit. It is 0 while the whole
+/// *headroom* is free, and rises in ten steps to all of `target` when only a third of the headroom is free.
 ///
-/// The room is 15 % of its limit. A small one needs more, because the least allowances of a few requests fill that before it can spill.
+/// The headroom is 15 % of the process limit. A small process gets a larger fraction, because the memory that every request is allowed
+/// would let a few requests use up 15 % before spilling can react.
 fn yielded_bytes(target: usize, resident_bytes: usize, process_bytes: usize) -> usize {
-    let room = (process_bytes / 20 * 3).max(ROOM_BYTES.min(process_bytes / 8 * 3));
-    let lacking = room.saturating_sub(process_bytes.saturating_sub(resident_bytes));
-    target / 10 * lacking.checked_div(room / 15).unwrap_or(0).min(10)
+    let headroom = (process_bytes / 20 * 3).max(HEADROOM_BYTES.min(process_bytes / 8 * 3));
+    let lacking = headroom.saturating_sub(process_bytes.saturating_sub(resident_bytes));
+    target / 10 * lacking.checked_div(headroom / 15).unwrap_or(0).min(10)
 }
 
 impl NodeMemory {
-    /// Takes the state of this node's segments. A node with tiering must call it before its first turn.
+    /// Records the disk usage of this node's segments. A node with tiering must call it before its first turn.
     pub fn note_disk(&self, disk: TierDisk) {
         self.tiers().disk = Some(disk);
     }
 
-    /// Takes the setting, which turns also do.
+    /// Records `maxmemory`. Turns also call this.
     pub fn set_maxmemory(&self, bytes: usize) {
         self.maxmemory.store(bytes, Relaxed);
     }
 
-    /// The memory that all shards here spill down to. It yields to requests near the process limit.
+    /// The memory that all local shards spill down to. Near the process limit it falls, to leave memory for requests.
     pub fn spill_target_bytes(&self) -> usize {
         let process = self.process_bytes.load(Relaxed);
         let target = spill_target_bytes(self.maxmemory.load(Relaxed), process);
         target - yielded_bytes(target, self.resident_bytes.load(Relaxed), process)
     }
 
-    /// This node's part of its status; `None` without tiering.
+    /// The tiering section of this node's status: its disk usage and the sizes of its replicas; `None` without tiering.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let tiers = self.tiers();
         let shards = tiers.local.iter().map(|(shard, sizes)| ShardTiers {

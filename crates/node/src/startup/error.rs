@@ -11,15 +11,15 @@ pub enum OpenError {
     /// The state of a stopped node cannot be rebuilt.
     #[error(transparent)]
     Replay(std::io::Error),
-    /// The map is of another cluster than the data.
+    /// The cluster map and the data belong to different clusters.
     #[error(
         "this node holds a replica of shard {}, but the cluster's shard count is {shards}: the data belongs to \
          another cluster; restore the matching identity file, or move the data directory aside", shard.0
     )]
     OtherCluster {
-        /// Whose data is there.
+        /// The shard whose data is on this node.
         shard: ShardId,
-        /// How many there are.
+        /// The number of shards in the map.
         shards: u32,
     },
     /// A small file of the data directory cannot be used.
@@ -31,40 +31,40 @@ pub enum OpenError {
     /// A snapshot cannot be read or written.
     #[error("the snapshot of shard {} cannot be used: {source}", shard.0)]
     Snapshot {
-        /// Whose.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// Why.
+        /// The underlying error.
         source: SnapshotError,
     },
-    /// The folder of snapshots cannot be used.
+    /// The snapshot directory cannot be used.
     #[error("cannot list the snapshots: {0}")]
     Snapshots(SnapshotError),
-    /// The head of a snapshot is damaged.
+    /// The header of a snapshot is damaged.
     #[error("the snapshot of shard {} at entry {index} has a damaged header: {source}; restore the file", shard.0)]
     SnapshotHead {
-        /// Whose.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// Which one.
+        /// The snapshot's log index.
         index: u64,
-        /// Why.
+        /// The decoding error.
         source: SnapshotMetaError,
     },
     /// The content of a snapshot is damaged.
     #[error("the snapshot of shard {} at entry {index} is damaged: {source}; restore the file", shard.0)]
     SnapshotContent {
-        /// Whose.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// Which one.
+        /// The snapshot's log index.
         index: u64,
-        /// Why.
+        /// The decoding error.
         source: keyspace::SnapshotError,
     },
     /// The directory of the value segments cannot be used.
     #[error("cannot read {folder}: {source}")]
     Values {
-        /// Where it is.
+        /// The path of the directory.
         folder: String,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
     /// A segment that a snapshot names is missing or truncated.
@@ -73,62 +73,62 @@ pub enum OpenError {
          directory aside: the node rejoins empty and catches up. Otherwise restore the file", shard.0
     )]
     Segment {
-        /// Whose.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// Which snapshot.
+        /// The snapshot's log index.
         index: u64,
-        /// Names the file.
+        /// The I/O error, which names the segment's file.
         source: std::io::Error,
     },
     /// The data exceeds the memory and the disk limit. The text has the remedy.
     #[error("this node cannot hold its data: {0}")]
     TooLarge(String),
-    /// The log knows of a replica that held data, but its snapshot is not there.
+    /// The log shows that a replica held data, but its snapshot is missing.
     #[error(
         "replica {} of shard {} has no snapshot in {folder}, but the log shows that it held data; restore the directory", replica.0, shard.0
     )]
     NoSnapshot {
-        /// Of which shard.
+        /// The replica's shard.
         shard: ShardId,
-        /// Whose.
+        /// The replica whose snapshot is missing.
         replica: ReplicaId,
-        /// Where it should be.
+        /// The snapshot directory.
         folder: String,
     },
-    /// The node belongs to a cluster, but its log is not there.
+    /// The node belongs to a cluster, but its log is missing.
     #[error(
         "the log is missing from {folder} (no file log-*.seg), but this node is a cluster member; writes since \
          the last snapshot would be lost: restore the directory"
     )]
     NoLog {
-        /// Where it should be.
+        /// The log directory.
         folder: String,
     },
-    /// A cluster is to be founded or joined where there is data already.
+    /// The node is about to bootstrap or join a cluster, but already has data.
     #[error(
         "{folder} holds data, but this node belongs to no cluster: restore the matching identity file, or move \
          the data directory aside"
     )]
     NotEmpty {
-        /// Where it is.
+        /// The directory that holds the data.
         folder: String,
     },
     /// A value that the replay needs cannot be read.
     #[error("shard {}: {source}", shard.0)]
     UnreadableValue {
-        /// Of which shard.
+        /// The shard that was being replayed.
         shard: ShardId,
-        /// Why.
+        /// The read error.
         source: shard::RecoveryError,
     },
-    /// The records of the log do not make a state.
+    /// The records of the log do not form a valid replica.
     #[error("the log is inconsistent: shard {}, replica {}: {source}", shard.0, replica.0)]
     Recovery {
-        /// Of which shard.
+        /// The replica's shard.
         shard: ShardId,
-        /// Whose records.
+        /// The replica whose records are inconsistent.
         replica: ReplicaId,
-        /// Why.
+        /// The inconsistency.
         source: shard::RecoveryError,
     },
 }

@@ -1,4 +1,4 @@
-//! Keeps a recovery within the node's memory, and refuses data that it cannot hold.
+//! Keeps recovery within the node's memory by spilling values to disk, and refuses data that the node cannot hold.
 //!
 //! It does nothing on a node that has tiering off and no segments.
 
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use base::ShardId;
 use base::layout::Versioned;
+use cluster_map::ClusterMap;
 use keyspace::tier::Store;
 use keyspace::{Eviction, ShardState};
-use meta::ClusterMap;
 use wal::{Disk, KeptFile, SnapshotId, Snapshots};
 
 use super::{Dirs, OpenError, RecoveredReplica};
@@ -39,8 +39,9 @@ impl<D: Disk> Fit<D> {
             let map = KeptFile::MAP.load(&**disk, root).ok().flatten();
             if let Some(Ok(map)) = map.map(|bytes| ClusterMap::decode(&bytes)) {
                 tiering.note_format(map.format());
-                // The log may not show yet that the last change of the settings is committed.
-                if let Ok(settings) = keyspace::Settings::decode(&map.settings.bytes) {
+                // Start with `maxmemory` from the stored map. It can be newer than what the replay finds, if the log does not show yet
+                // that the last change of the settings is committed.
+                if let Ok(settings) = keyspace::Settings::decode(map.settings.bytes()) {
                     maxmemory = (settings.version(), Eviction::of(&settings).limit_bytes);
                     tiering.set_maxmemory(maxmemory.1);
                 }
@@ -74,7 +75,7 @@ impl<D: Disk> Fit<D> {
         Ok(store.or_else(|| self.is_active().then(|| self.tiering.store(shard))))
     }
 
-    /// Takes `maxmemory` from a state, which may be partly loaded.
+    /// Adopts `maxmemory` from `state`, which may be partly loaded, if its settings are the newest so far.
     pub(super) fn follow(&self, state: &ShardState) {
         let newest = (state.settings().version(), state.eviction().limit_bytes);
         if newest > self.maxmemory.get() {
@@ -83,7 +84,7 @@ impl<D: Disk> Fit<D> {
         }
     }
 
-    /// Spills from a state while the node has too much in memory.
+    /// Spills values of a state to disk while the node is above its memory target.
     pub(super) fn relieve(&self, shard: ShardId, state: &mut ShardState) {
         self.follow(state);
         if !self.is_active() {
@@ -95,17 +96,17 @@ impl<D: Disk> Fit<D> {
                 .store
                 .get_or_insert_with(|| self.tiering.store(shard)),
         );
-        // Without space on the disk, the data may still fit into memory.
+        // Ignore a failed spill: even if the disk is full, the data may still fit into memory.
         state.relieve().ok();
         store.excess_bytes(state.memory_used());
     }
 
-    /// Whether other states must spill too.
+    /// Whether the node is still above its memory target, so that the states of other shards must spill too.
     pub(super) fn has_excess(&self) -> bool {
         self.tiering.excess_bytes() > 0
     }
 
-    /// All replicas are recovered. Returns their `maxmemory`.
+    /// Checks that the data fits, once all replicas are recovered. Returns their `maxmemory`.
     pub(super) fn finish(&self, replicas: &mut [RecoveredReplica]) -> Result<usize, OpenError> {
         for replica in replicas.iter_mut() {
             self.relieve(replica.shard.id(), &mut replica.keyspace);
@@ -123,8 +124,8 @@ impl<D: Disk> Fit<D> {
         Ok(maxmemory)
     }
 
-    /// An interrupted catch-up leaves segments that none of these snapshots names. They are deleted only once the start succeeds,
-    /// and must not keep the replay from spilling.
+    /// Stops counting against the disk limit the segments that none of the snapshots `ids` refers to. An interrupted catch-up leaves
+    /// such orphans. They are deleted only once the start succeeds, and until then must not keep the replay from spilling.
     pub(super) fn discount_orphans(
         &self,
         snapshots: &Snapshots<D>,

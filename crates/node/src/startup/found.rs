@@ -1,24 +1,23 @@
-//! Founding a cluster, and joining one.
+//! Prepares the data directory of a node that bootstraps or joins a cluster.
 
 use std::sync::Arc;
 
-use base::{Feature, NodeId, ReplicaId, ShardId};
+use base::{NodeId, ReplicaId, ShardId};
+use cluster_map::ClusterMap;
 use keyspace::ShardState;
-use meta::ClusterMap;
 use shard::SnapshotMeta;
-use wal::{Disk, SnapshotError, SnapshotId, Snapshots, Wal};
+use wal::{Disk, Snapshots, Wal};
 
 use super::{Dirs, OpenError};
+use crate::snapshot::write_snapshot;
 
-/// Makes this node a founder: on disk, the empty state of each replica that it has in the map, and an
-/// empty log. The node's identity, with the cluster's id, is to be stored after this; then
-/// [`super::recover`] brings the replicas up.
+/// Writes the files of an initial member: an empty log, and an initial snapshot for each replica that the map places on this node. The
+/// caller then stores the node's identity with the cluster id, and starts the replicas with [`super::recover`].
 ///
-/// A founding that ended midway leaves nothing that another one, of other replicas even, would find.
+/// An interrupted bootstrap leaves nothing that would affect a later one, even with different replicas.
 ///
 /// # Errors
-/// [`OpenError`] when the files cannot be written; founding can then be tried again. And
-/// [`OpenError::NotEmpty`].
+/// The files cannot be written, in which case the bootstrap can be retried; or the directory already holds data.
 pub fn found<D: Disk>(
     disk: &Arc<D>,
     dirs: &Dirs,
@@ -54,7 +53,7 @@ fn begin<D: Disk>(
     if unfinished.iter().any(|id| id.index != FOUNDING_INDEX) {
         return Err(not_empty(&dirs.snapshots));
     }
-    // From now on there is a log, so that one that is gone can be told from one that never was.
+    // Create the log now, so that a lost log can be distinguished from one that never existed.
     let (_, found) = Wal::open(
         Arc::clone(disk),
         &dirs.log,
@@ -80,47 +79,17 @@ fn begin<D: Disk>(
     Ok(())
 }
 
-/// The initial state of a shard that a resize adds.
-pub fn empty_keyspace(shard: ShardId, hash_seed: u64) -> ShardState {
-    let mut keyspace = ShardState::new(hash_seed);
-    keyspace.set_format(Feature::Resize.first_format());
-    keyspace.slots.set_empty(shard);
-    keyspace
-}
-
-/// Makes the initial state of a replica durable, and returns the size of its snapshot.
-pub(crate) fn write_snapshot<D: Disk>(
-    snapshots: &Snapshots<D>,
-    (shard, replica): (ShardId, ReplicaId),
-    meta: &SnapshotMeta,
-    mut keyspace: ShardState,
-) -> Result<u64, SnapshotError> {
-    let mut bytes = Vec::new();
-    meta.encode(&mut bytes);
-    keyspace.begin_snapshot();
-    while !keyspace.snapshot_step(usize::MAX, &mut bytes) {}
-    let mut writer = snapshots.create(SnapshotId {
-        shard,
-        replica,
-        term: meta.term,
-        index: meta.index,
-    })?;
-    writer.write(&bytes)?;
-    writer.finish()
-}
-
-/// Makes this node ready to join a cluster: an empty log, and nothing else. The node's identity, with
-/// the cluster's id, is to be stored after this.
+/// Prepares this node to join a cluster, by creating an empty log. The caller then stores the node's identity with the cluster id.
 ///
 /// # Errors
-/// As those of [`found`].
+/// The same as for [`found`].
 pub fn join<D: Disk>(disk: &Arc<D>, dirs: &Dirs, options: wal::Options) -> Result<(), OpenError> {
     begin(disk, dirs, options, &[], 0, 0)
 }
 
-/// The shard whose state holds the map as well.
+/// The shard whose state includes the cluster map.
 const META_SHARD: ShardId = ShardId(0);
-/// The index of [`SnapshotMeta::founding`].
+/// The log index of an initial snapshot.
 const FOUNDING_INDEX: u64 = 1;
 
 fn not_empty(folder: &std::path::Path) -> OpenError {

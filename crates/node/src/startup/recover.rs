@@ -1,7 +1,7 @@
-//! Recovering what a node held.
+//! Recovers a node's replicas from its snapshots and its log.
 //!
-//! Shards take their snapshots at different times, so all snapshots together can be larger than the node's data ever
-//! was. Each is therefore loaded only when the log reaches the first entry after it.
+//! Shards take their snapshots at different times, so all snapshots together can be larger than the node's data ever was. Each snapshot is
+//! therefore loaded only when the replay reaches the first entry after it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,62 +16,63 @@ use shard::{Recovery, RecoveryError, Replayed, Shard, SlowEntries, SnapshotMeta}
 use wal::{Body, Disk, Record, SnapshotId, Snapshots, Wal, WalError};
 
 use super::fit::Fit;
-use super::{Dirs, LoadError, Loading, OpenError};
+use super::{Dirs, OpenError};
+use crate::snapshot::{LoadError, Loading, segment_bytes};
 use crate::tiering::{self, Tiering};
 
-/// How far a recovery has come; told now and then.
+/// The progress of a recovery, which is reported periodically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     /// A snapshot is being loaded.
     Snapshot {
-        /// Whose.
+        /// The snapshot's shard.
         shard: ShardId,
-        /// How much of it is.
+        /// The bytes loaded so far.
         bytes_read: u64,
-        /// How much there is.
+        /// The size of the snapshot.
         bytes_total: u64,
     },
     /// The log is being replayed.
     Log(wal::Progress),
 }
 
-/// What a node holds.
+/// The result of [`recover`].
 pub struct Recovered<D: Disk> {
-    /// The log, open.
+    /// The open log.
     pub wal: Wal<D>,
-    /// The folder of snapshots, open.
+    /// The open snapshot directory.
     pub snapshots: Snapshots<D>,
-    /// The values on disk, also if tiering is off.
+    /// The values on disk. Present even if tiering is off.
     pub tiering: Arc<Tiering<D>>,
     pub(super) maxmemory: usize,
-    /// The replicas that live here, by shard.
+    /// The local replicas, ordered by shard.
     pub replicas: Vec<RecoveredReplica>,
-    /// What was in the log.
+    /// A summary of the log's content.
     pub log: wal::Recovery,
-    /// What of it came after the snapshots.
+    /// The part of the log that followed the snapshots, and was replayed.
     pub replayed: Replayed,
-    /// Snapshots that were removed because their replicas were, or newer ones are there.
+    /// The snapshots that were deleted, because their replicas were removed or have newer ones.
     pub removed: Vec<SnapshotId>,
-    /// Replicas that the log did not know to be removed, though later ones of their shards are here. Worth a
-    /// warning.
+    /// Replicas that were dropped because their shards have later replicas here, though the log lacked their removal. The caller should
+    /// warn about them.
     pub left_behind: Vec<(ShardId, ReplicaId)>,
 }
 
-/// A replica that was there.
+/// One recovered replica.
 pub struct RecoveredReplica {
-    /// Its part in the Raft group.
+    /// The replica's Raft state.
     pub shard: Shard,
-    /// What it holds.
+    /// The replica's data.
     pub keyspace: ShardState,
-    /// The snapshot it began with and the bytes of that; none if it was never filled.
+    /// The snapshot that it was loaded from, and its size; `None` if the replica never received one.
     pub snapshot: Option<(SnapshotId, u64)>,
 }
 
-/// Reads snapshots and log, and removes what is left of replicas that are not here any more. `config`
-/// tells what each replica that is found is started with.
+/// Loads the snapshots, replays the log, and deletes the leftovers of removed replicas. `config` supplies the configuration of each
+/// replica that is found.
 ///
 /// # Errors
-/// [`OpenError`]: what is on disk is damaged or cannot be read; the node must not start.
+/// The data on disk is damaged or unreadable, and the node must not start.
 pub fn recover<D: Disk>(
     disk: &Arc<D>,
     dirs: &Dirs,
@@ -91,7 +92,7 @@ pub fn recover<D: Disk>(
     let skips_damaged_writes = tiering.skips_damaged_writes;
     let fit = Fit::open(disk, dirs, tiering)?;
     let files = snapshots.list().map_err(OpenError::Snapshots)?;
-    // They are sorted, so the last one of a replica is its newest.
+    // The files are sorted, so the last one of a replica is its newest.
     let mut unloaded: BTreeMap<Key, SnapshotId> = files
         .iter()
         .map(|id| ((id.shard, id.replica), *id))
@@ -117,7 +118,7 @@ pub fn recover<D: Disk>(
         &dirs.log,
         options,
         &mut |record: Record<'_>| {
-            // It may be about a replica of which nothing else is known.
+            // Skip records of unknown kinds: one may name a replica that appears nowhere else.
             if matches!(record.body, Body::Other { .. }) {
                 return Ok(());
             }
@@ -168,11 +169,8 @@ pub fn recover<D: Disk>(
         let finished = recovery.finish(now);
         let (mut shard, keyspace) = finished.map_err(|source| unfit(key, source))?;
         let snapshot = snapshot.map(|(meta, id, bytes)| {
-            // So that it can be offered to those who lack what the log no longer has.
-            shard.note_snapshot(
-                &meta,
-                bytes + crate::transfer::segment_bytes(&snapshots, id),
-            );
+            // The replica can then offer the snapshot to followers that need purged entries.
+            shard.note_snapshot(&meta, bytes + segment_bytes(&snapshots, id));
             (id, bytes)
         });
         alive.insert(key, snapshot.map(|(id, _)| id));
@@ -185,8 +183,9 @@ pub fn recover<D: Disk>(
 
     let maxmemory = fit.finish(&mut replicas)?;
     match wal.append([terms.as_slice()]) {
-        // A node must start on a full disk. Its replicas send no entries until a record of theirs is durable.
-        Err(WalError::NoRoom { .. }) => {}
+        // A node must start even if its disk is too full to record the new terms of its sole voters. That is safe, because a replica
+        // sends no entries until one of its records is durable.
+        Err(WalError::NoSpace { .. }) => {}
         appended => drop(appended?),
     }
     wal.sync()?;
@@ -215,15 +214,15 @@ pub fn recover<D: Disk>(
 
 type Key = (ShardId, ReplicaId);
 
-/// What is known of a replica while the log is read.
+/// The state of one replica while the log is replayed.
 enum Found {
-    /// It has a snapshot, with that head and so many bytes.
+    /// The replica has a snapshot, with this header, id and size.
     Filled(Box<(Recovery, SnapshotMeta)>, SnapshotId, u64),
-    /// It has none, and the log told no more of it than the last hard state.
+    /// The replica has no snapshot, and the log holds at most a hard state of it.
     Bare(Option<Body<'static>>),
-    /// It cannot be brought back. That is of no importance if it turns out to have been removed.
+    /// The replica cannot be recovered. That is an error only if no later record removes it.
     Unusable(OpenError),
-    /// It was removed.
+    /// The replica was removed.
     Forgotten,
 }
 
@@ -248,7 +247,7 @@ fn load_among<D: Disk>(
     }
 }
 
-/// Spills from a replica that has grown, and from the others if that is not enough. Gives the replica up if memory runs out.
+/// Spills from a replica that has grown, and from the others if that is not enough. Marks the replica unusable if memory runs out.
 fn relieve<D: Disk>(found: &mut BTreeMap<Key, Found>, key: Key, fit: &Fit<D>) {
     let Some(Found::Filled(filled, ..)) = found.get_mut(&key) else {
         return;
@@ -284,7 +283,7 @@ impl Found {
                 },
             ) => *hard_state = Some(Body::HardState { term, vote, commit }),
             (Found::Bare(_), Body::Truncate { .. } | Body::Other { .. }) => {}
-            // Only a replica that was filled comes by these.
+            // Only a replica that had a snapshot writes these records.
             (
                 Found::Bare(_),
                 Body::HardState { .. }
@@ -302,10 +301,10 @@ impl Found {
     }
 }
 
-/// Lets the log forget all replicas of a shard but the last; which ones those were.
+/// Records the removal of all replicas of a shard except the last, and returns them.
 ///
-/// The last one was created, so those before it were removed. The log says so itself, unless its end was
-/// lost, as can be where it is not synced before each acknowledgement.
+/// The last replica was created, so the earlier ones were removed. The log already says so, unless its tail was lost, which can happen if
+/// it is not synced before each acknowledgement.
 fn forget_leftovers<D: Disk>(
     found: &mut BTreeMap<Key, Found>,
     wal: &mut Wal<D>,
@@ -351,13 +350,13 @@ pub(super) fn unfit((shard, replica): Key, source: RecoveryError) -> OpenError {
     }
 }
 
-/// A replica that was created and never filled, with the vote that it gave.
+/// Recovers a replica that never received a snapshot, with the vote that it cast.
 fn empty(
     config: shard::Config,
     hard_state: Option<Body<'_>>,
     key: Key,
 ) -> Result<Recovery, OpenError> {
-    // The snapshot that fills it brings its own seed.
+    // The hash seed does not matter: the snapshot that the replica receives brings its own.
     let mut recovery = Recovery::unfilled(config, ShardState::new(0));
     if let Some(body) = hard_state {
         recovery
@@ -367,7 +366,7 @@ fn empty(
     Ok(recovery)
 }
 
-/// A recovery from the head of a snapshot, without its content yet.
+/// Begins a recovery from the header of a snapshot, without loading its content.
 pub(super) fn begin<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,
@@ -384,7 +383,7 @@ pub(super) fn begin<D: Disk>(
     Ok((recovery, meta, bytes))
 }
 
-/// `store` gets the segments that the snapshot names.
+/// Loads the keyspace of a snapshot. `store` is called with the segments that the snapshot names.
 pub(super) fn load<D: Disk>(
     snapshots: &Snapshots<D>,
     id: SnapshotId,

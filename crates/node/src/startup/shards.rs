@@ -1,14 +1,16 @@
-//! From recovered replicas to the running shards of a node.
+//! Turns the recovered replicas into the running shards of a node.
 
 use std::sync::Arc;
 
 use base::ShardId;
+use cluster_map::{ClusterMap, SHARDS_MAX};
 use keyspace::ShardState;
-use meta::{ClusterMap, SHARDS_MAX};
 use wal::Disk;
 
 use super::{OpenError, Recovered};
-use crate::{NodeMemory, SnapshotPolicy, Turn, TurnConfig};
+use crate::memory::NodeMemory;
+use crate::snapshot_policy::SnapshotPolicy;
+use crate::turn::{Turn, TurnConfig};
 
 impl<D: Disk> Recovered<D> {
     /// The cluster map that the replica of shard 0 has, if there is one here.
@@ -16,8 +18,8 @@ impl<D: Disk> Recovered<D> {
         self.replicas.iter().find_map(|replica| replica.shard.map())
     }
 
-    /// Makes a turn and a keyspace for each shard of the cluster, with its replica if there is one here. The policy learns
-    /// the sizes of their snapshots, and the log leaves space for the next one.
+    /// Creates a [`Turn`] and a keyspace for each shard of the cluster, with its replica if this node has one. It also passes the
+    /// snapshots' sizes to the policy, and makes the log reserve space for the next snapshot.
     pub fn take_shards(
         &mut self,
         map: &ClusterMap,
@@ -29,7 +31,8 @@ impl<D: Disk> Recovered<D> {
         self.tiering.report(memory, false);
         memory.set_maxmemory(self.maxmemory);
         let mut all = Vec::new();
-        // A resize has removed these replicas, or added them after this map. Control sorts that out.
+        // Also run replicas of shards beyond `map.shards`: a resize has removed them, or has added them since this map was stored.
+        // `Control` reconciles them with the map later.
         let resized = self.replicas.iter().map(|replica| &replica.shard);
         let resized =
             resized.filter(|it| map.resizing.version > 0 || it.replica().0 >= map.next_replica);

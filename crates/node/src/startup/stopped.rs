@@ -1,4 +1,4 @@
-//! Reads the replicas in the data directory of a node that does not run.
+//! Reads the replicas in the data directory of a stopped node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use base::layout::Versioned;
 use base::{NodeId, ShardId};
+use cluster_map::ClusterMap;
 use keyspace::ShardState;
 use keyspace::tier::Store;
-use meta::ClusterMap;
 use wal::{Body, Disk, KeptFile, Record, SnapshotId, Snapshots, Wal};
 
 use super::recover::{begin, load, unfit};
 use super::{Dirs, OpenError};
 use crate::control::holds::Holds;
 
-/// The log is never appended to, so any size will do.
+/// The log is never appended to, so the segment size does not matter.
 const OPTIONS: wal::Options = wal::Options {
     segment_size_bytes: 1 << 20,
 };
@@ -24,27 +24,27 @@ const OPTIONS: wal::Options = wal::Options {
 /// A replica that has data.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredReplica {
-    /// Its oldest state.
+    /// The snapshot from which the replica's state can be rebuilt.
     pub snapshot: SnapshotId,
-    /// The term and index of its last entry. Among a majority, the replica with the highest has all committed entries.
+    /// The term and index of the last entry. Among a majority, the replica with the highest has all committed entries.
     pub last: (u64, u64),
-    /// Its state was found to differ from the majority's.
+    /// Whether the replica's state was found to differ from the majority's.
     pub is_quarantined: bool,
 }
 
-/// See the module.
+/// The data directory of a stopped node, opened for reading its replicas.
 pub struct StoppedNode<D: Disk> {
     disk: Arc<D>,
     dirs: Dirs,
     snapshots: Snapshots<D>,
-    /// The newest one that the node has stored.
+    /// The newest cluster map that the node has stored.
     pub map: Option<ClusterMap>,
-    /// By shard.
+    /// The replica of each shard that has one here.
     pub replicas: BTreeMap<ShardId, StoredReplica>,
 }
 
 impl<D: Disk> StoppedNode<D> {
-    /// Reads the log without applying it. That repairs a torn tail as a start would, unless `disk` drops changes.
+    /// Reads the log without applying it. Like a normal start, this truncates a torn tail, unless `disk` discards writes.
     ///
     /// # Errors
     /// The log or the header of a snapshot is missing or damaged.
@@ -81,7 +81,7 @@ impl<D: Disk> StoppedNode<D> {
         let holds = KeptFile::HOLDS.load(&*node.disk, path).ok().flatten();
         let holds = holds.and_then(|bytes| Holds::decode(&bytes, Duration::ZERO).ok());
         let quarantined = holds.unwrap_or_default().quarantined;
-        // They ascend, so the newest snapshot of the newest replica stays.
+        // The list is sorted, so the newest snapshot of the newest replica wins.
         for snapshot in node.snapshots.list().map_err(OpenError::Snapshots)? {
             let (key, oldest) = (
                 (snapshot.shard, snapshot.replica),
@@ -111,10 +111,11 @@ impl<D: Disk> StoppedNode<D> {
         Ok(node)
     }
 
-    /// The state of each of these shards after an entry that its replica here has. `store` returns the store of one.
+    /// Rebuilds the state of each given shard at the given log index, which its replica must have. `store` supplies each shard's store for
+    /// cold values.
     ///
     /// # Errors
-    /// A snapshot or the log is damaged, or a state has no space.
+    /// A snapshot or the log is damaged, or a state fits neither in memory nor on disk.
     pub fn states_at(
         &self,
         indexes: &BTreeMap<ShardId, u64>,
@@ -174,10 +175,10 @@ impl<D: Disk> StoppedNode<D> {
     }
 }
 
-/// The state in a snapshot file of that directory.
+/// Loads the state from a snapshot file in `dir`.
 ///
 /// # Errors
-/// It is missing or damaged.
+/// The file is missing or damaged.
 pub fn read_snapshot<D: Disk>(
     disk: Arc<D>,
     dir: &Path,
@@ -188,7 +189,7 @@ pub fn read_snapshot<D: Disk>(
     load(&snapshots, id, |_| Ok(Some(store)), &|_, _| {})
 }
 
-/// For a replica that never runs.
+/// A placeholder configuration for a replica that never runs.
 fn config(shard: ShardId, replica: base::ReplicaId) -> shard::Config {
     shard::Config {
         shard,

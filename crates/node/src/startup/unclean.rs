@@ -1,13 +1,15 @@
-//! Detects that the last process may have left unsynced records, and marks its replicas as suspect.
+//! Detects that the last process may have lost unsynced log records, and marks its replicas as *suspect* of that.
 //!
-//! Two files in the data directory, which format 1 ignores:
-//! - `unsynced-BOOT_ID` exists from a start without `fsync = always` to a clean stop. It is empty, so a full disk takes it.
-//! - `suspects` carries suspicions over further restarts. For each replica: shard, replica, term, and 1 after a reboot or
-//!   else 0, as varints. A suspicion ends by what the log holds, so the file is written only at the start.
+//! It uses two files in the data directory, which format 1 ignores:
+//! - `unsynced-BOOT_ID`, the *marker*, is created at a start without `fsync = always`, and removed at a clean stop. It is empty, so it
+//!   fits on a full disk.
+//! - `suspects` keeps suspicions across further restarts. It holds four varints for each suspect replica: shard, replica, term, and 1 if
+//!   the machine has rebooted or else 0. It is written only at startup. An entry need not be removed when its suspicion ends, because
+//!   the next start sees that from the log.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use base::varint;
@@ -15,20 +17,13 @@ use shard::{Outage, Suspicion};
 use wal::{DataDirError, Disk, KeptFile, WalError};
 
 use super::{Dirs, OpenError, RecoveredReplica};
-use crate::Fsync;
+use crate::log::{Fsync, UnsyncedMarker, remove_and_sync};
 
 const PREFIX: &str = "unsynced-";
 
-/// The marker file of this process, which a clean stop removes.
-pub struct UnsyncedMarker<D: Disk> {
-    disk: Arc<D>,
-    dir: PathBuf,
-    name: Option<String>,
-}
-
 impl<D: Disk> UnsyncedMarker<D> {
-    /// Marks the replicas that may have lost their log tail, then places the marker if `fsync` needs one. Must precede
-    /// their first turn. `boot_id` differs after each reboot; without one, any unclean stop counts as a power loss.
+    /// Marks the replicas that may have lost their log tail, then places the marker if `fsync` needs one. Must be called before the
+    /// replicas run. `boot_id` differs after each reboot; without one, any unclean stop counts as a power loss.
     ///
     /// # Errors
     /// The files cannot be read or written.
@@ -56,24 +51,17 @@ impl<D: Disk> UnsyncedMarker<D> {
             disk.create(&path)
                 .map_err(|e| WalError::io("create", &path, e))?;
         }
-        // Without space for the suspicions, the markers stay and raise them again.
+        // If the suspicions could not be stored, keep the markers, which raise them again at the next start.
         found.retain(|name| is_stored && !(is_needed && *name == own));
         if is_needed || !found.is_empty() {
             remove_and_sync(&**disk, dir, &found)?;
         }
-        Ok(UnsyncedMarker {
-            disk: Arc::clone(disk),
-            dir: dir.to_owned(),
-            name: (is_needed && is_stored).then_some(own),
-        })
-    }
-
-    pub(crate) fn remove(&self) -> Result<(), WalError> {
-        remove_and_sync(&*self.disk, &self.dir, self.name.as_slice())
+        let name = (is_needed && is_stored).then_some(own);
+        Ok(UnsyncedMarker::new(Arc::clone(disk), dir.to_owned(), name))
     }
 }
 
-/// Restores the stored suspicions and adds `outage`. False if the disk has no space for the result.
+/// Restores the stored suspicions and adds `outage`. Returns `false` if the disk has no space for the result.
 fn suspect<D: Disk>(
     disk: &D,
     dir: &Path,
@@ -111,12 +99,4 @@ fn suspect<D: Disk>(
         }
         stored => stored.map(|()| true),
     }
-}
-
-fn remove_and_sync<D: Disk>(disk: &D, dir: &Path, names: &[String]) -> Result<(), WalError> {
-    for path in names.iter().map(|name| dir.join(name)) {
-        disk.remove(&path)
-            .map_err(|e| WalError::io("remove", &path, e))?;
-    }
-    disk.sync_dir(dir).map_err(|e| WalError::io("sync", dir, e))
 }

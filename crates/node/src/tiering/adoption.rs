@@ -1,4 +1,4 @@
-//! Storing a segment that comes from another node.
+//! Stores a segment that is received from another node.
 
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use wal::{Disk, DiskFile, SegmentRef, segment_path};
 
 use super::{File, Tiering};
 
-/// A segment under its temporary name. Dropping it removes the file.
+/// A segment that is being received, under a temporary name. Dropping it removes the file.
 pub struct Adoption<D: Disk> {
     tiering: Arc<Tiering<D>>,
     named: SegmentRef,
@@ -23,7 +23,7 @@ pub(super) fn temporary_path(dir: &Path, id: SegmentId) -> PathBuf {
 }
 
 impl<D: Disk> Tiering<D> {
-    /// Begins to store a segment, whatever the disk limit.
+    /// Begins to store a received segment, regardless of the disk limit.
     pub fn adopt(self: &Arc<Self>, named: SegmentRef) -> Result<Adoption<D>> {
         Ok(Adoption {
             tiering: Arc::clone(self),
@@ -34,15 +34,15 @@ impl<D: Disk> Tiering<D> {
 }
 
 impl<D: Disk> Adoption<D> {
-    /// Appends bytes.
+    /// Appends the next bytes of the segment.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.file.append(bytes).map(drop)
     }
 
-    /// Makes it durable, in place of a local copy. Hold the handle until a published snapshot names it.
+    /// Makes the segment durable, replacing any local copy. Hold the handle until a published snapshot names the segment.
     ///
     /// # Errors
-    /// Those of the disk, and `InvalidData` for a wrong length or checksum.
+    /// An I/O error, or `InvalidData` for a wrong length or checksum.
     pub fn finish(self) -> Result<Arc<Segment>> {
         let (tiering, io, id) = (&self.tiering, &self.tiering.io, self.named.id);
         if self.file.content() != (self.named.bytes, self.named.checksum) {

@@ -11,7 +11,7 @@ use keyspace::tier::{SegmentId, Segments};
 use wal::{Disk, SnapshotError, SnapshotReader, Snapshots, segment_path};
 
 use super::{LOG_RESERVE_BYTES, Tiering};
-use crate::startup::{LoadError, Loading};
+use crate::snapshot::{LoadError, Loading};
 
 impl<D: Disk> Tiering<D> {
     /// Whether a segment was [retired](Tiering::retire) for damage.
@@ -52,7 +52,7 @@ impl<D: Disk> Tiering<D> {
             .sum()
     }
 
-    /// Segments of this size belong to replicas that are being replaced, and do not count against the disk limit.
+    /// Sets the size of the segments of replicas that are being replaced, which does not count against the disk limit.
     pub(crate) fn set_replaced_bytes(&self, bytes: u64) {
         if self.replaced_bytes.swap(bytes, Relaxed) != bytes {
             self.measure_disk();
@@ -65,7 +65,7 @@ impl<D: Disk> Tiering<D> {
         free - (free / 8).min(LOG_RESERVE_BYTES)
     }
 
-    /// Begins to load a snapshot whose segments are here.
+    /// Begins to load a snapshot whose segments are on this node.
     pub(crate) fn loading(
         self: &Arc<Self>,
         shard: ShardId,
@@ -77,7 +77,7 @@ impl<D: Disk> Tiering<D> {
         Ok(Loading::with_store(reader, store))
     }
 
-    /// The states without a store take this much memory.
+    /// Sets the memory of the states that have no store, and so do not report it themselves.
     pub(crate) fn set_untiered_bytes(&self, bytes: usize) {
         let before = self.untiered_bytes.swap(bytes, Relaxed);
         self.used_bytes
@@ -97,7 +97,7 @@ impl<D: Disk> Tiering<D> {
         }
     }
 
-    /// Whether values should spill, and the disk has no space for them although the limit has.
+    /// Whether values cannot spill because the disk is full, although the configured limit is not reached.
     pub(crate) fn lacks_disk(&self) -> bool {
         let limit = self.disk_limit_bytes().unwrap_or(0);
         self.spills()

@@ -1,8 +1,8 @@
 //! The background task that frees the space of overwritten and deleted values.
 //!
-//! A *pass* retires the sparsest segments of one replica, and walks its keys to move their values elsewhere. The segments go with
-//! the last snapshot that names them. It also scrubs. It reads the disk, so it runs apart from the
-//! [`Spiller`](super::Spiller).
+//! A *pass* chooses (*retires*) the segments of one replica that have the least live data, and walks the replica's keys to move the
+//! values in those segments elsewhere. The segments are deleted with the last snapshot that refers to them. The task also runs the
+//! scrubber. It is separate from the [`Spiller`](super::Spiller), which must not wait for disk reads.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -15,20 +15,21 @@ use keyspace::tier::{Cursor, Segment, Spill};
 use tracing::warn;
 use wal::{Disk, Snapshots};
 
+use super::Keyspaces;
 use super::Tiering;
 use super::scrubber::Scrubber;
 use super::store::{ReplicaStore, belongs_to};
-use crate::dispatch::Keyspaces;
 
 /// The time between two searches for garbage.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// The wait for a job that has the keyspace.
+/// The retry interval while a job (a slow command on the shard's worker thread) holds the keyspace.
 const SOON: Duration = Duration::from_millis(2);
-/// The pause of a replica whose pass has freed no segment.
+/// The pause of a replica after a pass that freed no segment.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Each snapshot seals a segment, however small. They are merged once a replica has more than this many below an eighth of the usual size.
+/// Each snapshot seals a segment, however small. A replica's small segments (below an eighth of the usual size) are merged once it has
+/// more than this many.
 const SMALL_SEGMENTS: usize = 16;
-/// A step of a walk is worth this much garbage.
+/// The garbage that a pass must free per step of its walk to be worthwhile.
 const STEP_BYTES: u64 = 16 << 10;
 
 struct Pass<D: Disk> {
@@ -36,14 +37,14 @@ struct Pass<D: Disk> {
     retiring: Vec<Arc<Segment>>,
     cursor: Cursor,
     steps: u64,
-    /// Written, and waiting for the keyspace.
+    /// Values that are written to their new segment, but not yet updated in the keyspace.
     written: Option<Spill>,
-    /// Whether a job had the keyspace at its last step.
+    /// Whether a job held the keyspace at the last step.
     is_blocked: bool,
 }
 
 impl<D: Disk> Pass<D> {
-    /// Returns whether it goes on; `None` while a job has the keyspace.
+    /// Returns whether the pass continues, or `None` while a job holds the keyspace.
     fn step(&mut self, tiering: &Tiering<D>, driver: &mut impl Keyspaces) -> Option<bool> {
         let (store, shard, room_bytes) = (&*self.store, self.store.shard, tiering.measure_disk());
         if let Some(spill) = &mut self.written {
@@ -77,20 +78,20 @@ impl<D: Disk> Pass<D> {
     }
 }
 
-/// See the module.
+/// The compaction task of a node: its running passes, and its scrubber.
 pub struct Compactor<D: Disk> {
     tiering: Arc<Tiering<D>>,
     snapshots: Arc<Snapshots<D>>,
-    /// Another one begins only while all of these are blocked.
+    /// The running passes. A new one begins only while all of these are blocked.
     passes: VecDeque<Pass<D>>,
-    /// When each shard may have its next pass, and the steps of its last.
+    /// When each shard may have its next pass, and the number of steps of its last pass.
     history: BTreeMap<ShardId, (Duration, u64)>,
     look_at: Duration,
     scrubber: Scrubber,
 }
 
 impl<D: Disk> Compactor<D> {
-    /// For a node that has tiering on.
+    /// Creates the task, for a node that has tiering on.
     pub fn new(tiering: Arc<Tiering<D>>, snapshots: Arc<Snapshots<D>>) -> Compactor<D> {
         Compactor {
             tiering,
@@ -145,7 +146,7 @@ impl<D: Disk> Compactor<D> {
         }
     }
 
-    /// The pass that frees the most.
+    /// Starts the pass that frees the most space.
     fn plan(&self, now: Duration) -> Option<Pass<D>> {
         let room_bytes = self.tiering.measure_disk();
         let plans = self.tiering.stores().into_iter().filter_map(|store| {
@@ -155,7 +156,7 @@ impl<D: Disk> Compactor<D> {
         });
         let plans = plans.filter(|((_, retiring), _)| !retiring.is_empty());
         let ((_, retiring), store) = plans.max_by_key(|((freed, _), _)| *freed)?;
-        // The spiller stops the node if this fails.
+        // If the sync fails, the spiller stops the node.
         retiring
             .iter()
             .try_for_each(|it| self.tiering.file(it.id())?.close())
@@ -190,7 +191,8 @@ impl<D: Disk> Compactor<D> {
                 all.push((file.is_damaged.load(Relaxed), live, bytes, segment));
             }
         }
-        // Only the smallest are merged, so that a value is not moved again with each few that follow it.
+        // Leave the largest few of the small segments out of the merge. Otherwise the result of one merge would be copied again by each
+        // later one.
         small.sort_unstable_by_key(|it| Reverse(*it));
         let merged_bytes = small
             .get(SMALL_SEGMENTS)
@@ -208,10 +210,11 @@ impl<D: Disk> Compactor<D> {
             _ => 0,
         };
         all.sort_by_key(|(is_damaged, live, bytes, _)| (!is_damaged, live * 1024 / bytes));
-        // Spills go on meanwhile, and leave only this much.
+        // Spills continue during the pass, so only this much space is certain to remain for its copies.
         let reserved = tiering.pass_bytes();
         let (mut moved, mut freed, mut retiring) = (0, 0, Vec::new());
-        // A transfer or export keeps its segments, so a copy would only take more space.
+        // Skip segments that a transfer or export is reading. They cannot be deleted yet, so moving their values would only take more
+        // space.
         let in_use = self.snapshots.segments_in_use();
         all.retain(|(is_damaged, .., segment)| *is_damaged || !in_use.contains(&segment.id()));
         for (is_damaged, live, bytes, segment) in all {

@@ -1,7 +1,7 @@
-//! One segment file. It holds values without any framing: their places and hashes are in the keyspace.
+//! One segment file. It holds values without any framing: their offsets and hashes are in the keyspace.
 //!
-//! It has a provisional name until a snapshot needs it. So a start knows which files it may delete before it has checked that no
-//! snapshot is missing.
+//! The file has a provisional name until a snapshot refers to it. So startup can delete provisional files at once. It may delete any
+//! other segment only after checking that no snapshot is missing, since a missing one might refer to it.
 
 use std::io::{Error, ErrorKind, Result};
 use std::path::{Path, PathBuf};
@@ -24,10 +24,10 @@ pub(super) struct File<D: Disk> {
     path: Mutex<PathBuf>,
     bytes: AtomicU64,
     checksum: AtomicU32,
-    /// Until it is closed.
+    /// The file handle for appends; `None` once the segment is closed.
     writer: Mutex<Option<D::File>>,
     pub(super) is_damaged: AtomicBool,
-    /// See [`Tiering::condemn_all`](super::Tiering::condemn_all).
+    /// Whether an erasure of deleted data needs this file gone. It then gets no more values, and compaction moves its live values out.
     pub(super) is_condemned: AtomicBool,
 }
 
@@ -70,12 +70,12 @@ impl<D: Disk> File<D> {
         self.bytes.load(Relaxed)
     }
 
-    /// Its length and checksum.
+    /// The file's length and checksum.
     pub(super) fn content(&self) -> (u64, u32) {
         (self.bytes(), self.checksum.load(Relaxed))
     }
 
-    /// Checks its length against a snapshot's list, and takes its checksum from there.
+    /// Checks the file's length against a snapshot's list of segments, and takes its checksum from that list.
     pub(super) fn confirm(&self, named: SegmentRef) -> Result<()> {
         let (path, found, expected) = (self.path(), self.bytes(), named.bytes);
         if found != expected {
@@ -86,7 +86,7 @@ impl<D: Disk> File<D> {
         Ok(())
     }
 
-    /// The other file was renamed to this one's path.
+    /// Takes over the size of `other`, which was renamed to this file's path.
     pub(super) fn replace_with(&self, other: &File<D>) {
         let old = self.bytes.swap(other.bytes.swap(0, Relaxed), Relaxed);
         self.io.disk_bytes.fetch_sub(old, Relaxed);
@@ -94,7 +94,7 @@ impl<D: Disk> File<D> {
         self.io.close(self.id);
     }
 
-    /// Returns the offset of the bytes; `None` if it is closed.
+    /// Appends bytes and returns their offset, or `None` if the segment is closed.
     pub(super) fn append(&self, bytes: &[u8]) -> Result<Option<u64>> {
         let writer = lock(&self.writer);
         let Some(file) = &*writer else {
@@ -115,7 +115,8 @@ impl<D: Disk> File<D> {
         Ok(Some(offset))
     }
 
-    /// Ends its appends, and returns the file if they had not ended. It must not be named by a snapshot afterwards.
+    /// Ends the appends without syncing, and returns the handle if the file was open. No snapshot may refer to this `File` afterwards,
+    /// because `seal` would no longer sync it.
     pub(super) fn take_writer(&self) -> Option<D::File> {
         lock(&self.writer).take()
     }
@@ -139,7 +140,7 @@ impl<D: Disk> File<D> {
         Ok(())
     }
 
-    /// Ends its appends, and syncs its content.
+    /// Ends the appends, and syncs the content.
     pub(super) fn close(&self) -> Result<()> {
         // Held during the sync, so that a second caller waits for its outcome.
         let mut writer = lock(&self.writer);

@@ -1,7 +1,7 @@
-//! Reads of segments, with a bounded number of open files and a small page cache.
+//! Reads of segments, with a bounded number of open files and a bounded share of the page cache.
 //!
-//! The system reads nothing ahead by itself. A walk over the keys meets each segment as a few ascending runs; those are detected
-//! and read ahead here.
+//! The operating system's read-ahead is off. Instead, this module detects *runs*, which are series of reads at ascending nearby offsets,
+//! and reads ahead for those. A walk over the keys reads each segment in a few such runs.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,12 +14,12 @@ use base::lock;
 use keyspace::tier::SegmentId;
 use wal::{Disk, DiskFile};
 
-/// The most segments that are open for reading. Each replica writes to two more.
+/// The most segments that are open for reading. In addition, each replica has up to two segments open for writing.
 pub const OPEN_FILES: usize = 256;
 /// The cached pages are dropped whenever reads have added this much.
 const CACHE_BYTES: u64 = 64 << 20;
 const PAGE_BYTES: u64 = 4 << 10;
-/// The runs that are followed in one segment.
+/// The number of sequential runs that are tracked per segment.
 const RUNS: usize = 8;
 /// A read continues a run if it skips no more than this.
 const GAP_BYTES: u64 = 16 << 10;
@@ -28,25 +28,26 @@ const AHEAD_BYTES: u64 = 128 << 10;
 /// The kind of an access to a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// A read.
+    /// A read of values.
     Read,
-    /// An append.
+    /// An append of values.
     Write,
 }
 
 type Wrapper = dyn Fn(Access, &mut dyn FnMut()) + Send + Sync;
 
-/// Lets a driver time, delay or check accesses. An access that it does not call fails.
+/// Lets a driver time, delay or check disk accesses. The hook gets each access as a closure; if it does not call the closure, the access
+/// fails.
 #[derive(Clone)]
 pub struct Hook(Arc<Wrapper>);
 
 impl Hook {
-    /// One that gets each access on the thread that makes it.
+    /// Creates a hook that is called for each access, on the thread that makes it.
     pub fn new(wrap: impl Fn(Access, &mut dyn FnMut()) + Send + Sync + 'static) -> Hook {
         Hook(Arc::new(wrap))
     }
 
-    /// Passes an access on to this one.
+    /// Runs `work` through this hook.
     pub fn wrap(&self, access: Access, work: &mut dyn FnMut()) {
         self.0(access, work);
     }
@@ -80,7 +81,7 @@ pub(super) struct Io<D: Disk> {
 
 struct Reader<D: Disk> {
     file: D::File,
-    /// Where each run ends, and how far it was read ahead. The latest is first.
+    /// Where each run ends, and how far it was read ahead. The most recent run is first.
     runs: Mutex<[(u64, u64); RUNS]>,
 }
 

@@ -1,5 +1,5 @@
-//! Reads all cold values at a low rate, so that damage is found while other replicas are intact. A failed read counts in
-//! [`Counters::damaged`](keyspace::tier::Counters::damaged), like that of a client.
+//! Reads all cold values at a low rate, so that damage is found while other replicas still have intact copies. A failed read counts in
+//! [`Counters::damaged`](keyspace::tier::Counters::damaged), like a client's failed read.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,16 +8,17 @@ use base::ShardId;
 use keyspace::ShardState;
 use keyspace::tier::{Cursor, Extent};
 
-use crate::dispatch::Keyspaces;
+use super::Keyspaces;
 
-/// The wait before the first round, and between rounds.
+/// The wait before the first round. `PAUSE` is the wait between rounds.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_secs(3600);
-/// About 1 MiB per second.
+/// The pause per byte read, which limits scrubbing to about 1 MiB per second.
 const MICROS_PER_BYTE: u64 = 1;
-/// A step ends after this much, and a smaller read counts as a thirty-second of it.
+/// A step ends after reading this much. A small read counts as at least 1/32 of it.
 const STEP_BYTES: usize = 64 << 10;
-/// The parts of one key that are queued at a time. They keep their segments alive.
+/// The most extents (ranges of a segment) of one key that are queued at a time, since a queued extent keeps its segment from being
+/// deleted.
 const PARTS: usize = 512;
 
 #[derive(Default)]
@@ -26,7 +27,7 @@ pub(super) struct Scrubber {
     /// The shards that the round has yet to finish, the current one last.
     shards: Vec<ShardId>,
     cursor: Cursor,
-    /// The extents after the cursor that were queued before.
+    /// The number of extents after the cursor that have been queued already.
     done: usize,
     queue: VecDeque<Extent>,
 }

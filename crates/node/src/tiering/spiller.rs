@@ -1,7 +1,8 @@
-//! The background task that keeps the data of all replicas at the node's memory target.
+//! The background task that spills values to disk, to keep the data of all replicas at the node's memory target.
 //!
-//! Each step takes one [`Spill`] from a shard that is drawn in proportion to its memory, so all clock hands turn at about the same
-//! rate. It never reads the disk, and never waits for a keyspace that a job has.
+//! Each shard picks the values to spill with a clock (second-chance) algorithm, in *passes* over its keys. Each step takes one [`Spill`]
+//! from a shard that is chosen at random in proportion to its memory, so that all shards complete a pass in about the same time. The
+//! task never reads the disk, and never waits for a keyspace that a job (a slow command on the shard's worker thread) holds.
 
 use std::collections::BTreeMap;
 use std::io::Error;
@@ -15,40 +16,42 @@ use keyspace::tier::{Spill, Store};
 use tracing::{info, warn};
 use wal::{Disk, WalError};
 
+use super::Keyspaces;
 use super::Tiering;
 use super::store::belongs_to;
-use crate::NodeMemory;
-use crate::dispatch::Keyspaces;
+use crate::memory::NodeMemory;
 
 /// The longest wait between two steps.
 const IDLE: Duration = Duration::from_millis(100);
-/// The wait for a job, for compaction, and between two measurements of all shards.
+/// The retry interval while waiting for a job or for compaction, and the interval between measurements of all shards.
 const SOON: Duration = Duration::from_millis(2);
 /// The pause after a failed write.
 const RETRY: Duration = Duration::from_millis(250);
 /// Without space, the disk counts as full once compaction has made no progress for this long.
 const STALL: Duration = Duration::from_secs(3);
-/// A snapshot that will free segments counts as progress for this long.
+/// While a snapshot that will free segments is being written, the disk does not count as full, for at most this long (plus `STALL`).
 const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
-/// A node at its limit is full on and off. The log calls that over after this long.
+/// A node at its limit alternates between full and not full, so its recovery is logged only after it has not been full for this long.
 const RELIEF: Duration = Duration::from_secs(30);
-/// A pass is poor if it frees less than this fraction of a shard's memory. After two, the shard rests until it has grown by as much.
+/// A pass over a shard's keys is poor if it frees less than the shard's memory divided by this. After two poor passes, the shard is
+/// skipped until it has grown by that much.
 const POOR_DIVISOR: usize = 128;
 
 #[derive(Default)]
 struct Replica {
     used_bytes: usize,
     loaded_bytes: usize,
-    /// Written, and waiting for the keyspace.
+    /// Values that are written to disk, but not yet updated in the keyspace.
     written: Option<(Spill, Arc<dyn Store>)>,
     /// The steps of the current pass, and the memory that they have freed.
     pass: (u32, usize),
     was_poor: bool,
-    /// The time of its last entry.
+    /// The timestamp of the last applied entry.
     stamp: Timestamp,
-    /// The passes that have ended since it last changed, or had hot values or loaded copies. Two have seen every key.
+    /// The number of passes that have ended since the state last changed or had anything to spill or drop. After two, at least one
+    /// complete pass has found nothing, so the replica is skipped.
     quiet_passes: u8,
-    /// It is left alone until that time, or until it takes more than that much memory.
+    /// The replica is skipped until this time, or until its memory exceeds this size.
     rest: (Duration, usize),
 }
 
@@ -93,7 +96,7 @@ impl Replica {
     }
 }
 
-/// See the module.
+/// The spilling task of a node.
 pub struct Spiller<D: Disk> {
     tiering: Arc<Tiering<D>>,
     memory: Arc<NodeMemory>,
@@ -101,15 +104,15 @@ pub struct Spiller<D: Disk> {
     survey_at: Duration,
     /// After a failed write, when the next one is tried.
     retry_at: Option<Duration>,
-    /// The size of the segments when spills last ran out of space, since when it has been that, and the time of the last progress.
+    /// While spills have no space: the size of the segments, since when it has been unchanged, and the time of the last progress.
     stalled: Option<(u64, Duration, Duration)>,
     is_full: bool,
-    /// When it was last full, until the log says that this is over.
+    /// When the disk was last full; `None` once the recovery from that has been logged.
     warned_at: Option<Duration>,
 }
 
 impl<D: Disk> Spiller<D> {
-    /// For a node that has tiering on.
+    /// Creates the task, for a node that has tiering on.
     pub fn new(tiering: Arc<Tiering<D>>, memory: Arc<NodeMemory>) -> Spiller<D> {
         Spiller {
             tiering,
@@ -123,7 +126,7 @@ impl<D: Disk> Spiller<D> {
         }
     }
 
-    /// Does a bounded amount of work. The next step is due after the returned time, or when it is [woken](Tiering::note_memory).
+    /// Does a bounded amount of work. The next step is due after the returned time, or when the task is [woken](Tiering::note_memory).
     ///
     /// # Errors
     /// A sync has failed, and the node must stop.
@@ -169,7 +172,7 @@ impl<D: Disk> Spiller<D> {
         Ok(if is_waiting { SOON } else { IDLE })
     }
 
-    /// Measures all states, and gives new ones their stores.
+    /// Measures the memory of all shard states, and gives a `Store` to any that has none yet.
     fn survey(&mut self, now: Duration, driver: &mut impl Keyspaces) {
         self.survey_at = now + SOON;
         self.tiering.set_target(self.memory.spill_target_bytes());
@@ -206,7 +209,7 @@ impl<D: Disk> Spiller<D> {
     fn lacks_space(&mut self, now: Duration) -> bool {
         let tiering = &self.tiering;
         let is_over = tiering.used_bytes.load(Relaxed) > tiering.target_bytes.load(Relaxed);
-        // No write has failed lately, so none is needed.
+        // Forget a failed write that was not retried: no spill has been needed since.
         self.retry_at.take_if(|at| now > *at + STALL);
         if !is_over || tiering.spill_room_bytes() > 0 && self.retry_at.is_none() {
             self.stalled = None;
@@ -218,7 +221,8 @@ impl<D: Disk> Spiller<D> {
         if tiering.has_garbage.load(Relaxed) && tiering.is_snapshotting.load(Relaxed) {
             *progress = now.min(*since + SNAPSHOT_STALL);
         }
-        // Compaction may have made room since a write failed, and then little garbage is no sign of a full disk.
+        // The disk counts as full at once if live values fill nearly all the space. Compare with at least the spill limit, not only the
+        // current size of the segments, because compaction may have freed space since a write failed.
         let space = bytes.max(tiering.spill_limit_bytes());
         self.is_full || now >= *progress + STALL || tiering.stats().live_bytes >= space - space / 16
     }
@@ -247,7 +251,7 @@ impl<D: Disk> Spiller<D> {
         })
     }
 
-    /// Unless it `writes`, it only drops loaded copies.
+    /// Takes one spill step on a shard. Unless `writes` is set, it only drops loaded copies of cold values.
     fn spill(&mut self, shard: ShardId, moment: Moment, writes: bool, driver: &mut impl Keyspaces) {
         let (now, is_cold) = (moment.monotonic, self.tiering.settings.is_cold);
         let is_urgent = is_cold || !writes || self.tiering.excess_bytes() > 0;

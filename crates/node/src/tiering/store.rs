@@ -1,4 +1,4 @@
-//! The segments of one state.
+//! The value segments of one replica's state.
 
 use std::collections::BTreeMap;
 use std::io::{Error, ErrorKind, Result};
@@ -17,13 +17,14 @@ pub(super) struct ReplicaStore<D: Disk> {
     pub(super) shard: ShardId,
     counters: Arc<Counters>,
     segments: Mutex<BTreeMap<SegmentId, Weak<Segment>>>,
-    /// The segments that spills and relocations append to. Values that have outlived one segment tend to stay, so they are kept apart.
+    /// The two segments that are open for appends: one for spills, and one for the values that compaction moves. Values that have outlived
+    /// one segment tend to live long, so they are kept apart.
     heads: [Mutex<Option<SegmentId>>; 2],
-    /// The memory of its state, as last reported.
+    /// The memory of the state, as last reported.
     used_bytes: AtomicUsize,
 }
 
-/// Whether the state has that very store. If not, it has replaced the state that had.
+/// Whether the state uses this store. If not, the state that did has been replaced.
 pub(super) fn belongs_to(store: &dyn Store, state: &ShardState) -> bool {
     (state.tier.store.as_ref()).is_some_and(|it| Arc::ptr_eq(it.counters(), store.counters()))
 }
@@ -40,7 +41,7 @@ impl<D: Disk> ReplicaStore<D> {
         }
     }
 
-    /// Those that its state or a running snapshot names.
+    /// The segments that the state or a running snapshot references.
     pub(super) fn segments(&self) -> Vec<Arc<Segment>> {
         let mut segments = lock(&self.segments);
         segments.retain(|_, it| it.strong_count() > 0);
@@ -54,7 +55,7 @@ impl<D: Disk> ReplicaStore<D> {
 
     fn append_to(&self, head: usize, bytes: &[u8]) -> Result<(Arc<Segment>, u32)> {
         let (tiering, mut head) = (&self.tiering, lock(&self.heads[head]));
-        // It is gone if all its values are.
+        // `file` fails if the open segment was deleted, which happens once all its values are. A new segment is created then.
         if let Some(Ok(file)) = head.map(|id| tiering.file(id)) {
             if file.bytes() < tiering.segment_bytes()
                 && !file.is_condemned.load(Relaxed)

@@ -1,4 +1,4 @@
-//! What the two sides say to each other. Later versions may append to either message.
+//! The two messages of a snapshot transfer. Later versions may append fields to either.
 
 use base::field::{DecodeError, Fields};
 use base::layout::{Decoded, Layout, MayBeZero, Plain, require};
@@ -6,61 +6,61 @@ use base::{layout, tagged};
 use thiserror::Error;
 use wal::SnapshotId;
 
-/// "Give me so many bytes of that snapshot from there on."
+/// A request for a range of a snapshot's bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetch {
-    /// Which snapshot; the replica is the one whose it is, that of the node asked.
+    /// The snapshot's id on the sending node.
     pub id: SnapshotId,
-    /// From where on.
+    /// The offset of the first byte.
     pub offset: u64,
-    /// How many, fewer at the end.
+    /// The number of bytes. The last piece may have fewer.
     pub bytes: u32,
 }
 
 /// The answer to a [`Fetch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Chunk<'a> {
-    /// As asked.
+    /// The snapshot in the request.
     pub id: SnapshotId,
-    /// As asked.
+    /// The offset in the request.
     pub offset: u64,
-    /// What there is.
+    /// The bytes, or the reason why there are none.
     pub content: Content<'a>,
 }
 
-/// What a [`Chunk`] says.
+/// The content of a [`Chunk`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content<'a> {
     /// A part of the snapshot.
     Piece {
-        /// The length of the whole.
+        /// The length of all that the transfer sends: the snapshot file, plus any value segments and the list of them.
         length: u64,
-        /// The checksum of the whole, see [`wal::SnapshotReader::checksum`].
+        /// The checksum of the whole snapshot; see [`wal::SnapshotReader::checksum`].
         checksum: u32,
-        /// The bytes at the offset: as many as were asked for, or as there are.
+        /// The requested bytes, or those up to the end of the stream.
         bytes: &'a [u8],
     },
-    /// There is no such snapshot here, or not any more.
+    /// The sender does not have this snapshot, or no longer has it.
     Gone,
-    /// Enough others are being served; ask again later.
+    /// The sender is at its limit of transfers, and the receiver should retry later.
     Busy,
 }
 
-/// A body that cannot be understood.
+/// Why a message cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MessageError {
-    /// It ends too early.
+    /// The message ends too early.
     #[error("truncated snapshot transfer message")]
     Truncated,
-    /// A later version wrote it.
+    /// The content type is unknown, so a later version has sent it.
     #[error("unknown snapshot transfer message type {0}")]
     Content(u8),
-    /// The bytes are not those that were sent.
+    /// The bytes of a piece do not match their checksum.
     #[error("snapshot chunk checksum mismatch")]
     Checksum,
 }
 
-/// Only a checksum can be an invalid value.
+/// The only value that these messages validate is a checksum.
 impl From<DecodeError> for MessageError {
     fn from(error: DecodeError) -> MessageError {
         match error {
@@ -104,10 +104,10 @@ impl Fetch {
         Plain::put(self, out);
     }
 
-    /// Reads it.
+    /// Decodes a request.
     ///
     /// # Errors
-    /// [`MessageError::Truncated`].
+    /// The message is truncated.
     pub fn decode(body: &[u8]) -> Result<Fetch, MessageError> {
         Ok(Plain::decode(body, "fetch")?)
     }
@@ -119,10 +119,10 @@ impl<'a> Chunk<'a> {
         Plain::put(self, out);
     }
 
-    /// Reads it.
+    /// Decodes an answer.
     ///
     /// # Errors
-    /// [`MessageError`].
+    /// The message is truncated, of an unknown type, or damaged.
     pub fn decode(body: &'a [u8]) -> Result<Chunk<'a>, MessageError> {
         Ok(Plain::decode(body, "chunk")?)
     }

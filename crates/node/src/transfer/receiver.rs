@@ -1,4 +1,4 @@
-//! The side that needs a snapshot.
+//! The receiving side of snapshot transfers.
 
 mod incoming;
 mod pace;
@@ -8,19 +8,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{NodeId, ReplicaId, ShardId};
+use base::{NodeId, ShardId};
 use keyspace::ShardState;
 use keyspace::tier::Segments;
-use shard::{Shard, SnapshotMeta};
+use shard::SnapshotMeta;
 use thiserror::Error;
 use wal::{Disk, SnapshotError, SnapshotId, Snapshots};
 
 use self::incoming::{Ended, Incoming};
 use self::sink::Files;
-use super::{Chunk, Letter, LoadError, MessageError, Settings};
+use super::{Chunk, Letter, MessageError, Settings};
+use crate::snapshot::{LoadError, Wanted};
 use crate::tiering::Tiering;
 
-/// After the disk was full, so long it is left alone: longer if much had come in vain.
+/// The short and the long pause after the disk was full. The long one applies if the replica's old segments take the space, or if the
+/// failed attempt had received at least `MUCH_BYTES`.
 const DISK_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(10)];
 const MUCH_BYTES: u64 = 16 << 20;
 /// After a load has failed, the next transfer waits this many times as long as the load took, within [`LOAD_PAUSES`].
@@ -28,142 +30,107 @@ const LOAD_PAUSE_FACTOR: u32 = 10;
 const LOAD_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
 /// The segments of a failed transfer are kept this long for the next one.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// A replica is [crowded](Received::Crowded) after so many attempts in a row.
+/// The number of consecutive attempts that must fail for lack of space before [`Received::Crowded`] is reported.
 const CROWDED_ATTEMPTS: u32 = 3;
 
-/// A snapshot that a replica here needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wanted {
-    /// The replica here.
-    pub replica: ReplicaId,
-    /// Who has it.
-    pub from: NodeId,
-    /// Which one, by the name that it has there.
-    pub id: SnapshotId,
-}
-
-impl Wanted {
-    /// What that replica here needs.
-    pub fn new(shard: &Shard, incoming: shard::Incoming) -> Wanted {
-        Wanted {
-            replica: shard.replica(),
-            from: incoming.from,
-            id: SnapshotId {
-                shard: shard.id(),
-                replica: incoming.from_replica,
-                term: incoming.term,
-                index: incoming.index,
-            },
-        }
-    }
-
-    /// Its name here.
-    pub(super) fn local_id(&self) -> SnapshotId {
-        SnapshotId {
-            replica: self.replica,
-            ..self.id
-        }
-    }
-}
-
-/// What became of a snapshot that was wanted.
+/// An outcome of a snapshot transfer.
 pub enum Received {
-    /// It is complete and intact, and waits for [`Receiver::load`].
+    /// The snapshot is complete and intact, and waits for [`Receiver::load`].
     Verified {
-        /// Its name here.
+        /// The snapshot's id on this node.
         id: SnapshotId,
         /// The number of this transfer.
         transfer: u64,
-        /// Its head.
+        /// The snapshot's header.
         meta: Box<SnapshotMeta>,
     },
-    /// It is on disk and in memory.
+    /// The snapshot is durable and loaded into memory.
     Loaded {
-        /// Its name here.
+        /// The snapshot's id on this node.
         id: SnapshotId,
-        /// Its head.
+        /// The snapshot's header.
         meta: Box<SnapshotMeta>,
-        /// Its content.
+        /// The loaded state.
         keyspace: Box<ShardState>,
-        /// Its size, with its segments.
+        /// The snapshot's size, including its segments.
         bytes: u64,
-        /// Older snapshots of the replica could not be removed; the next start does it.
+        /// The error if older snapshots of the replica could not be removed. The next start removes them.
         left_behind: Option<SnapshotError>,
     },
-    /// It will not come; nothing is left of it.
+    /// The transfer has failed, and its unfinished file is removed.
     Failed {
-        /// What was wanted.
+        /// The snapshot that was requested.
         wanted: Wanted,
-        /// Why.
+        /// The cause of the failure.
         error: TransferError,
     },
     /// The disk cannot hold both the snapshot's segments and the replica's own, so only an empty replica can catch up.
     Crowded(Wanted),
-    /// The disk is full. It is tried again from the beginning in a while.
-    NoRoom {
-        /// What is wanted.
+    /// The disk is full. The transfer restarts after a pause.
+    NoSpace {
+        /// The snapshot that is requested.
         wanted: Wanted,
-        /// What the disk said.
+        /// The disk's error.
         error: SnapshotError,
     },
 }
 
-/// Why a snapshot did not come.
+/// Why a snapshot transfer has failed.
 #[derive(Debug, Error)]
 pub enum TransferError {
-    /// The sender has it no more.
+    /// The sender no longer has the snapshot.
     #[error("the sender no longer has the snapshot")]
     Gone,
-    /// The sender fell silent.
+    /// The sender has not answered for this long.
     #[error("no data received for {0:?}")]
     Silence(Duration),
-    /// The pieces together are not what the sender has.
+    /// The received bytes do not match the sender's checksum.
     #[error("checksum mismatch")]
     Checksum,
-    /// The list of its segments makes no sense.
+    /// The list of the snapshot's segments is invalid.
     #[error("invalid list of segments")]
     Manifest,
-    /// It is of another point of the log than it was offered as.
+    /// The snapshot is at a different log position than the one offered.
     #[error("the snapshot is at entry {found}, but was offered at entry {offered}")]
     OtherEntry {
-        /// What its name says.
+        /// The log index in the snapshot's id.
         offered: u64,
-        /// What its head says.
+        /// The log index in the snapshot's header.
         found: u64,
     },
-    /// It could not be written.
+    /// The snapshot could not be written.
     #[error(transparent)]
     Disk(#[from] SnapshotError),
-    /// It could not be loaded.
+    /// The snapshot could not be loaded.
     #[error("cannot load the snapshot: {0}")]
     Load(#[from] LoadError),
 }
 
-/// Receives the snapshots that the replicas of this node need. Whatever it is told, [`Receiver::poll`]
-/// is to be called after it.
+/// Receives the snapshots that the replicas of this node need. Call [`Receiver::poll`] after every input.
 pub struct Receiver<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
     tiering: Arc<Tiering<D>>,
     settings: Settings,
-    /// One for each shard that wants one.
+    /// The transfer of each shard that needs a snapshot.
     incoming: BTreeMap<ShardId, Incoming<D>>,
-    /// What was wanted and has come or failed, until something else is wanted.
+    /// Each shard's request that has completed or failed, until the shard requests something else.
     ended: BTreeMap<ShardId, Wanted>,
     attempts: BTreeMap<ShardId, Attempts>,
-    /// Numbers what is wanted, so that the first is served first.
+    /// Numbers the transfers, so that they are served in order of arrival.
     next_number: u64,
 }
 
-/// What one transfer of a shard leaves to the next.
+/// The state that one transfer of a shard passes on to the next.
 #[derive(Default)]
 struct Attempts {
-    /// See [`Files::pinned`].
+    /// Handles that keep the local copies of the snapshot's value segments from being deleted, so that the next transfer need not fetch
+    /// them again.
     pinned: Segments,
     /// The end of the pause after a failed load.
     paused: Option<Duration>,
-    /// How many in a row have failed for the space of the old segments.
+    /// The number of consecutive transfers that have failed because the old segments take the space.
     crowded: u32,
-    /// When all this is forgotten, while no transfer runs.
+    /// When this record is dropped; `None` while a transfer runs.
     expires: Option<Duration>,
 }
 
@@ -176,7 +143,7 @@ impl Attempts {
 }
 
 impl<D: Disk> Receiver<D> {
-    /// One that receives into that folder.
+    /// Creates a receiver that stores into `snapshots`.
     pub fn new(
         snapshots: Arc<Snapshots<D>>,
         tiering: Arc<Tiering<D>>,
@@ -193,12 +160,11 @@ impl<D: Disk> Receiver<D> {
         }
     }
 
-    /// What the shard's replica here needs now, or that it needs none. To be told as often as one likes.
+    /// Sets the snapshot that the shard's replica needs now, if any. The call is idempotent.
     ///
-    /// What is under way goes on as long as it is wanted. It goes on also when the same replica offers a
-    /// newer one meanwhile, or else a snapshot that takes longer than the next one's making would
-    /// never arrive; the newer one is fetched if the older fails. What has come or failed does not begin
-    /// again until something else, or nothing, was wanted in between.
+    /// A transfer continues while its snapshot is wanted. It also continues when the same replica offers a newer snapshot, or else a
+    /// transfer that takes longer than the interval between snapshots would never finish; the newer one is fetched if the older fails. A
+    /// completed or failed transfer does not restart until something else, or nothing, has been wanted in between.
     pub fn want(&mut self, shard: ShardId, wanted: Option<Wanted>) {
         if self
             .ended
@@ -226,7 +192,7 @@ impl<D: Disk> Receiver<D> {
         }
     }
 
-    /// Begins to load a snapshot that is [verified](Received::Verified). False if that transfer has ended.
+    /// Begins to load a [verified](Received::Verified) snapshot. Returns `false` if that transfer has ended.
     pub fn load(&mut self, shard: ShardId, transfer: u64) -> bool {
         let incoming = self.incoming.get_mut(&shard);
         incoming.is_some_and(|it| it.number == transfer && it.begin_load())
@@ -237,10 +203,10 @@ impl<D: Disk> Receiver<D> {
         self.incoming.get(&shard).is_some_and(Incoming::is_verified)
     }
 
-    /// Takes a [`Chunk`]; [`Receiver::poll`] goes on.
+    /// Accepts a [`Chunk`], which the next [`Receiver::poll`] processes.
     ///
     /// # Errors
-    /// [`MessageError`], without any effect.
+    /// The message is malformed, and has no effect.
     pub fn chunk(&mut self, from: NodeId, body: &[u8]) -> Result<(), MessageError> {
         let chunk = Chunk::decode(body)?;
         if let Some(incoming) = self.incoming.get_mut(&chunk.id.shard)
@@ -251,8 +217,7 @@ impl<D: Disk> Receiver<D> {
         Ok(())
     }
 
-    /// There is a new connection to a node: what was asked on the one before and not answered is asked
-    /// again at once, rather than after [`Settings::patience`].
+    /// Handles a new connection to a node: the unanswered requests to it are repeated at once, rather than after [`Settings::patience`].
     pub fn greeted(&mut self, node: NodeId) {
         for incoming in self.incoming.values_mut() {
             if incoming.wanted.from == node {
@@ -261,23 +226,22 @@ impl<D: Disk> Receiver<D> {
         }
     }
 
-    /// What is being received, and how much of it is there.
+    /// The running transfers, each with the number of bytes received.
     pub fn progress(&self) -> impl Iterator<Item = (Wanted, u64)> {
         self.incoming
             .values()
             .map(|incoming| (incoming.wanted, incoming.received()))
     }
 
-    /// Goes on: asks for what is missing, writes what has come, loads what is complete. One call takes a
-    /// few milliseconds at most, but for the syncs that the disk needs. Tells when it is to be called
-    /// again, if nothing comes before; that may be now.
+    /// Requests missing pieces, writes those that have arrived, and loads complete snapshots. A call takes at most a few milliseconds,
+    /// plus any disk syncs. Returns when to poll again if no input arrives earlier, which may be `now`.
     pub fn poll(
         &mut self,
         now: Duration,
         letters: &mut Vec<Letter>,
         received: &mut Vec<Received>,
     ) -> Option<Duration> {
-        // One whose pause has ended does not displace one that runs.
+        // Running transfers come first, so that one whose pause has ended does not displace them.
         let mut order: Vec<((bool, u64), ShardId)> = self
             .incoming
             .iter()
@@ -309,7 +273,7 @@ impl<D: Disk> Receiver<D> {
                     self.attempts.remove(&shard);
                     loaded
                 }
-                Err(Ended::NoRoom { error, is_crowded }) => {
+                Err(Ended::NoSpace { error, is_crowded }) => {
                     attempts.pinned.clear();
                     received.extend(
                         attempts
@@ -320,7 +284,7 @@ impl<D: Disk> Receiver<D> {
                     let pause =
                         DISK_PAUSES[usize::from(is_crowded || received_before >= MUCH_BYTES)];
                     incoming.pause(now + pause, self.next_number);
-                    received.push(Received::NoRoom { wanted, error });
+                    received.push(Received::NoSpace { wanted, error });
                     continue;
                 }
                 Err(Ended::NotLoaded(error, took)) => {
@@ -345,7 +309,7 @@ impl<D: Disk> Receiver<D> {
             self.incoming.remove(&shard);
             self.ended.insert(shard, latest);
         }
-        // One that ended may have made room for one that waits.
+        // A finished transfer may let a waiting one start.
         again |= order.len() > self.settings.receiving && !received.is_empty();
         let replaced = self.incoming.values().filter_map(|it| it.replaced_bytes);
         self.tiering.set_replaced_bytes(replaced.sum());

@@ -3,41 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ReplicaId, ShardId};
+use base::ShardId;
 use keyspace::{LogPosition, ShardState};
 use shard::{LogError, Replay, Shard};
 use thiserror::Error;
 use tracing::{error, info};
 use wal::{Disk, SnapshotError, Snapshots};
 
-use super::LoadError;
-use crate::Order;
-use crate::archive::read_committed;
 use crate::dispatch::Storage;
-use crate::startup::Loading;
+use crate::log_reader::read_committed;
+use crate::snapshot::{LoadError, Loading, Unloaded};
 use crate::tiering::Tiering;
+use crate::turn::Order;
 
-/// The entries that one step replays.
+/// The bytes of entries that one step replays.
 const STEP_BYTES: usize = 1 << 20;
-/// The wait for entries that were applied before they were written.
+/// The retry interval while the replay needs entries that were applied, but are not written to the log yet.
 const LOG_PAUSE: Duration = Duration::from_millis(100);
-/// The wait after the first failure. It doubles with each further one, up to 256 times.
+/// The wait after the first failure. It doubles with each further failure, up to 256 times this.
 const PAUSE: Duration = Duration::from_secs(1);
 /// After this many failures the replica is quarantined, so that the cluster replaces it.
 const ATTEMPTS: u32 = 3;
-
-/// A replica has dropped its state, and its memory is free.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unloaded {
-    /// The replica.
-    pub replica: ReplicaId,
-    /// As in [`Order::Unload`].
-    pub transfer: u64,
-    /// The last entry of that state.
-    pub position: LogPosition,
-    /// The newest setting that the node knows. The one in a snapshot may be out of date.
-    pub maxmemory: usize,
-}
 
 #[derive(Debug, Error)]
 enum ReloadError {
@@ -78,7 +64,7 @@ impl<D: Disk> Reload<D> {
         }
     }
 
-    /// Takes a step if one is due. Returns true once the replica was handed its state, or is gone.
+    /// Takes a step if one is due. Returns `true` once the replica has been given its state, or is gone.
     pub(super) fn poll(
         &mut self,
         now: Duration,

@@ -1,4 +1,4 @@
-//! The side that has a snapshot.
+//! The sending side of snapshot transfers.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -12,11 +12,10 @@ use super::stream::Source;
 use super::{Chunk, Content, Fetch, Kind, Letter, MessageError, Settings};
 use crate::tiering::Tiering;
 
-/// Of one node no more questions wait than this; those beyond are dropped, and asked again. It is the largest window.
+/// The most queued requests from one node, which bounds the window. Further requests are dropped, and the receiver repeats them.
 const WAITING_MAX: usize = 1024;
 
-/// Answers those who fetch snapshots of this node. After [`Sender::fetch`], [`Sender::poll`] is to be
-/// called.
+/// Answers requests for this node's snapshots. Call [`Sender::poll`] after [`Sender::fetch`].
 pub struct Sender<D: Disk> {
     snapshots: Arc<Snapshots<D>>,
     tiering: Arc<Tiering<D>>,
@@ -24,9 +23,9 @@ pub struct Sender<D: Disk> {
     /// Files that are being sent.
     open: BTreeMap<(NodeId, SnapshotId), Open<D>>,
     waiting: VecDeque<(NodeId, Fetch)>,
-    /// How far each one is that was sent of since that was last asked.
+    /// The end offset and the length of each transfer that has advanced since the last [`Sender::take_sent`].
     sent: BTreeMap<(NodeId, SnapshotId), (u64, u64)>,
-    /// Under a limit: when the next piece may be sent.
+    /// When the rate limit allows the next piece.
     free_at: Duration,
 }
 
@@ -36,7 +35,7 @@ struct Open<D: Disk> {
 }
 
 impl<D: Disk> Sender<D> {
-    /// One that sends what is in that folder.
+    /// Creates a sender that reads from `snapshots`.
     pub fn new(
         snapshots: Arc<Snapshots<D>>,
         tiering: Arc<Tiering<D>>,
@@ -53,10 +52,10 @@ impl<D: Disk> Sender<D> {
         }
     }
 
-    /// Takes a [`Fetch`]; [`Sender::poll`] answers it.
+    /// Queues a [`Fetch`], which [`Sender::poll`] answers.
     ///
     /// # Errors
-    /// [`MessageError`], without any effect.
+    /// The message is malformed, and has no effect.
     pub fn fetch(&mut self, from: NodeId, body: &[u8]) -> Result<(), MessageError> {
         let fetch = Fetch::decode(body)?;
         let of_node = self.waiting.iter().filter(|(node, _)| *node == from);
@@ -66,18 +65,17 @@ impl<D: Disk> Sender<D> {
         Ok(())
     }
 
-    /// The connection to a node is gone, and with it what it asked. Files stay open: it may come
-    /// back.
+    /// Drops the queued requests of a node whose connection has broken. Its files stay open, since it may reconnect.
     pub fn lost(&mut self, node: NodeId) {
         self.waiting.retain(|(from, _)| *from != node);
     }
 
-    /// Closes the files of snapshots that are of no more use, so that removing them frees their room.
+    /// Closes the files of unwanted snapshots, so that deleting them frees their disk space.
     pub fn close(&mut self, mut unwanted: impl FnMut(SnapshotId) -> bool) {
         self.open.retain(|(_, id), _| !unwanted(*id));
     }
 
-    /// Of which snapshots something was sent since this was last asked: up to where, and how long they are.
+    /// The transfers that have advanced since the last call, each with the end offset of the sent bytes and its total length.
     pub fn take_sent(&mut self) -> BTreeMap<(NodeId, SnapshotId), (u64, u64)> {
         std::mem::take(&mut self.sent)
     }
@@ -87,9 +85,8 @@ impl<D: Disk> Sender<D> {
         self.open.len()
     }
 
-    /// Answers what was asked, as far as the limit allows, and closes files that nobody reads any
-    /// more. Tells when it is to be called again, if nothing comes before. Files that turn out to
-    /// be damaged are told in `damaged`: their snapshots should be made anew.
+    /// Answers the queued requests as far as the rate limit allows, and closes idle files. Returns when to poll again if no request
+    /// arrives earlier. Damaged files are appended to `damaged`; the caller should take new snapshots of those shards.
     pub fn poll(
         &mut self,
         now: Duration,
@@ -157,8 +154,8 @@ impl<D: Disk> Sender<D> {
                 let sent = self.sent.entry((to, id)).or_insert((0, length));
                 *sent = (sent.0.max(end), length);
                 if end >= length {
-                    // Pieces are asked for in their order. Should one be asked for again, the file is opened
-                    // again; until then it would take the place of another.
+                    // Pieces are requested in order, so close the file after the last one to make way for another transfer. A repeated
+                    // request reopens it.
                     self.open.remove(&(to, id));
                 }
                 self.spend(now, piece.len() as u64);
@@ -180,7 +177,7 @@ impl<D: Disk> Sender<D> {
     ) -> Result<Result<&mut Open<D>, Content<'static>>, SnapshotError> {
         let key = (to, id);
         if !self.open.contains_key(&key) {
-            // A node that asks for another snapshot of a shard is done with the one before.
+            // A node that requests another snapshot of a shard no longer needs the previous one.
             self.open
                 .retain(|(node, open), _| (*node, open.shard) != (to, id.shard));
             if self.open.len() >= self.settings.sending {
@@ -188,7 +185,8 @@ impl<D: Disk> Sender<D> {
             }
             let source = Source::new(self.snapshots.read(id)?, &self.tiering);
             if source.is_damaged() {
-                // A new snapshot follows once the segment's values have moved.
+                // Refuse a snapshot with a damaged segment. A new snapshot is taken once compaction has moved that segment's intact
+                // values.
                 return Ok(Err(Content::Gone));
             }
             self.open.insert(key, Open { source, used: now });

@@ -1,4 +1,5 @@
-//! A snapshot and its value segments as one sequence of bytes, so that one window, one offset and one length cover them all.
+//! A snapshot and its *segments*, the files that hold the values which were moved to disk, as one sequence of bytes. So a transfer needs
+//! only one flow-control window, one offset and one length for them all.
 //!
 //! # Layout
 //! A snapshot without segments is sent as it is. Any other follows a manifest and then its segments, in that order. The manifest is
@@ -17,7 +18,7 @@ use crate::tiering::Tiering;
 const MAGIC: &[u8] = b"PSEG";
 const HEAD_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 20;
-/// No snapshot file can name more.
+/// The most segments that a snapshot file can name.
 const SEGMENTS_MAX: usize = (64 << 20) / ENTRY_BYTES;
 /// Segments are read in blocks of this size.
 pub(super) const BLOCK_BYTES: u64 = 1 << 20;
@@ -29,7 +30,7 @@ layout!(SegmentRef as Entry { id, bytes, checksum });
 /// The segments of a stream, and where they are in it.
 pub(super) struct Manifest {
     pub(super) segments: Vec<SegmentRef>,
-    /// The offset of each, and then that of the snapshot.
+    /// The offset of each segment, followed by the offset of the snapshot.
     pub(super) starts: Vec<u64>,
 }
 
@@ -58,7 +59,7 @@ impl Manifest {
         out
     }
 
-    /// Reads it from the first bytes of a stream of that length; `None` if they are too few.
+    /// Decodes the manifest from the first bytes of a stream of `length` bytes. Returns `None` if more bytes are needed.
     pub(super) fn decode(bytes: &[u8], length: u64) -> Result<Option<Manifest>, TransferError> {
         let incomplete = || {
             ((bytes.len() as u64) < length)
@@ -87,15 +88,15 @@ impl Manifest {
     }
 }
 
-/// The stream of a local snapshot, whose segments it pins.
+/// The stream of a local snapshot. While it exists, the snapshot's segments are not deleted.
 pub(super) struct Source<D: Disk> {
     reader: SnapshotReader<D>,
     tiering: Arc<Tiering<D>>,
     manifest: Manifest,
     head: Vec<u8>,
-    /// The block that was read last, after its offset in the stream.
+    /// The stream offset and the bytes of the block that was read last.
     block: (u64, Vec<u8>),
-    /// Up to which offset a segment was read without a gap, and the checksum of that.
+    /// The offset up to which the current segment was read without a gap, and the checksum of those bytes.
     checked: (u64, u32),
 }
 
@@ -116,7 +117,7 @@ impl<D: Disk> Source<D> {
         self.manifest.snapshot_start() + self.reader.length()
     }
 
-    /// That of the snapshot, which has the hashes of all cold values.
+    /// The checksum of the snapshot file, which includes the hashes of all cold values.
     pub(super) fn checksum(&self) -> u32 {
         self.reader.checksum()
     }
@@ -129,7 +130,7 @@ impl<D: Disk> Source<D> {
             .any(|it| self.tiering.is_damaged(it.id))
     }
 
-    /// Reads that many bytes from there on, or up to the end.
+    /// Reads `bytes` bytes at `offset`, or fewer at the end of the stream.
     pub(super) fn read(&mut self, offset: u64, bytes: u32) -> Result<Vec<u8>, SnapshotError> {
         let wanted = self.length().saturating_sub(offset).min(bytes.into()) as usize;
         let mut out = Vec::with_capacity(wanted);
@@ -140,7 +141,7 @@ impl<D: Disk> Source<D> {
         Ok(out)
     }
 
-    /// At least one byte.
+    /// The bytes from `offset` to the end of their block; at least one.
     fn bytes_at(&mut self, offset: u64) -> Result<&[u8], SnapshotError> {
         let starts = &self.manifest.starts;
         let Some(number) = starts.partition_point(|it| *it <= offset).checked_sub(1) else {
@@ -163,7 +164,8 @@ impl<D: Disk> Source<D> {
         Ok(&self.block.1[(within - first) as usize..])
     }
 
-    /// The receiver checks each segment too, but only this node can repair it.
+    /// Reads a block of a segment, and verifies the checksum at the segment's end. The receiver verifies it too, but damage must be
+    /// noticed here, because only this node can repair its segment.
     fn read_block(&mut self, segment: SegmentRef, start: u64, first: u64) -> io::Result<Vec<u8>> {
         let end = segment.bytes.min(first + BLOCK_BYTES);
         let mut block = vec![0; (end - first) as usize];

@@ -6,48 +6,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
-use shard::{SnapshotMeta, WantedEntries};
+use shard::WantedEntries;
 use tracing::{debug, error, info, warn};
 use wal::{Disk, SnapshotId, Snapshots};
 
-use super::reload::{Reload, Unloaded};
-use super::{Kind, MessageError, Received, Receiver, Sender, Settings, TransferError, Wanted};
-use crate::dispatch::{self, Storage};
-use crate::startup::{empty_keyspace, write_snapshot};
+use super::reload::Reload;
+use super::{Kind, MessageError, Received, Receiver, Sender, Settings, TransferError};
+use crate::dispatch::{self, Input, Storage};
+use crate::log_reader::read_entries;
+use crate::snapshot::{InitialSnapshot, empty_keyspace, write_snapshot};
 use crate::tiering::Tiering;
-use crate::{Order, wire};
+use crate::turn::Order;
+use crate::wire;
 
 /// The wait after a snapshot of a removed replica could not be deleted.
 const REMOVE_AGAIN: Duration = Duration::from_secs(10);
-
-/// Input for [`Transfers`], in the order in which it happened.
-pub enum Input {
-    /// A peer sent a [`Fetch`](super::Fetch). May be dropped.
-    Fetch(NodeId, Vec<u8>),
-    /// A peer sent a [`Chunk`](super::Chunk). May be dropped.
-    Chunk(NodeId, Vec<u8>),
-    /// The snapshot that the shard's replica needs now.
-    Want(ShardId, Option<Wanted>),
-    /// The shard's replica has dropped its state. The driver holds this back until that memory is free.
-    Unloaded(ShardId, Unloaded),
-    /// A follower needs entries that are only in the log.
-    Read(ShardId, WantedEntries),
-    /// There is a connection to a peer.
-    Greeted(NodeId),
-    /// The connection to a peer is lost.
-    Lost(NodeId),
-    /// The log records that the replica was removed.
-    Destroyed(ShardId, ReplicaId),
-    /// An initial voter of a new shard needs its snapshot. It asks again until it has one.
-    Found(ShardId, Box<InitialSnapshot>),
-}
-
-/// The state with which a voter of a new shard begins.
-pub struct InitialSnapshot {
-    pub(crate) replica: ReplicaId,
-    pub(crate) meta: SnapshotMeta,
-    pub(crate) hash_seed: u64,
-}
 
 /// The snapshot transfers of a node.
 pub struct Transfers<D: Disk> {
@@ -55,9 +28,10 @@ pub struct Transfers<D: Disk> {
     receiver: Receiver<D>,
     snapshots: Arc<Snapshots<D>>,
     tiering: Arc<Tiering<D>>,
-    /// The replicas without a state. A reload runs while no received snapshot is being loaded.
+    /// The replicas that have dropped their state to load a received snapshot, each with a fallback that rebuilds the old state. The
+    /// fallback runs only while no received snapshot of that shard is being loaded.
     reloads: BTreeMap<ShardId, Reload<D>>,
-    /// Those that have dropped it for a transfer that had ended already.
+    /// The shards that have dropped their state for a transfer that had already ended.
     stranded: Vec<ShardId>,
     reads: Vec<(ShardId, WantedEntries)>,
     initial: BTreeMap<ShardId, InitialSnapshot>,
@@ -67,7 +41,7 @@ pub struct Transfers<D: Disk> {
 }
 
 impl<D: Disk> Transfers<D> {
-    /// With no transfer in progress.
+    /// Creates the task, with no transfer in progress.
     pub fn new(
         snapshots: Arc<Snapshots<D>>,
         tiering: Arc<Tiering<D>>,
@@ -87,7 +61,7 @@ impl<D: Disk> Transfers<D> {
         }
     }
 
-    /// Takes an input, after which [`Transfers::poll`] is due. A malformed message has no effect.
+    /// Handles an input, after which [`Transfers::poll`] is due. A malformed message has no effect.
     pub fn handle(&mut self, input: Input) -> Result<(), (NodeId, MessageError)> {
         match input {
             Input::Fetch(from, body) => self.sender.fetch(from, &body).map_err(|e| (from, e))?,
@@ -170,7 +144,8 @@ impl<D: Disk> Transfers<D> {
         due.into_iter().flatten().min()
     }
 
-    /// Without tiering, only a state that is being loaded reports its memory. It must fit beside the others.
+    /// With tiering off, tells `tiering` how much memory the other shards take while a snapshot is loaded. Only the state being loaded
+    /// reports its own memory, and it must fit beside theirs.
     fn measure_untiered(&self, driver: &impl Storage) {
         let is_needed = !self.reloads.is_empty() && !self.tiering.spills();
         let shards = is_needed.then(|| driver.shards()).into_iter().flatten();
@@ -178,7 +153,7 @@ impl<D: Disk> Transfers<D> {
         self.tiering.set_untiered_bytes(bytes.sum());
     }
 
-    /// Continues the reloads, and returns when the next step is due.
+    /// Continues to rebuild the dropped states in `reloads`, and returns when the next step is due.
     fn reload(&mut self, now: Duration, driver: &mut impl Storage) -> Option<Duration> {
         let waits = |shard| self.receiver.is_loading(shard);
         (self.reloads).retain(|shard, it| {
@@ -209,10 +184,10 @@ impl<D: Disk> Transfers<D> {
         }
     }
 
-    /// Removes the snapshots of replicas that are no longer here; what cannot be removed now is tried
-    /// again.
+    /// Deletes the snapshots of destroyed replicas. Failed deletions are retried later.
     fn remove_destroyed(&mut self, now: Duration, driver: &mut impl Storage) {
-        // A start that finds neither the snapshot nor that the replica is gone would miss it.
+        // First sync the log record of the replica's removal: a node that restarts and finds neither the snapshot nor that record would
+        // report a missing snapshot.
         if let Err(failure) = driver.sync_log() {
             driver.fail(&failure);
             self.remove_at = Some(now + REMOVE_AGAIN);
@@ -285,27 +260,9 @@ fn report(received: Received, driver: &mut impl Storage) {
             );
             driver.order(shard, Order::Quarantine(wanted.replica));
         }
-        Received::NoRoom { wanted, error } => {
+        Received::NoSpace { wanted, error } => {
             let shard = wanted.id.shard;
             warn!(shard = shard.0, %error, "not enough disk space to receive a snapshot; trying again later");
         }
-    }
-}
-
-/// Reads entries back from the disk.
-pub(crate) fn read_entries(
-    driver: &mut impl Storage,
-    shard: ShardId,
-    wanted: &WantedEntries,
-) -> Result<Vec<wal::StoredEntry>, wal::WalError> {
-    let replica = wanted.replica;
-    let mut read = || match driver.with_wal(|wal| wal.entries(shard, replica, wanted.first)) {
-        Some(reader) => reader.read(wanted.bytes, |index| wanted.term(index)),
-        None => Ok(Vec::new()),
-    };
-    match read() {
-        Ok(entries) if !entries.is_empty() => Ok(entries),
-        // A full log may have moved them meanwhile.
-        _ => read(),
     }
 }

@@ -1,38 +1,41 @@
-//! Keeps writes that need a damaged value out of the log of a sole voter (ADR 61).
+//! Keeps a sole voter from logging a write that needs a *damaged* value: one that was moved to disk and cannot be read back (ADR 61).
 //!
 //! No other replica can apply such an entry, so the node would have to stop. Therefore:
-//! 1. A write is proposed only after the values that it declares were read.
-//! 2. Once any read has failed, a client's write that may need the disk runs as a [`Trial`](shard::Trial), which is rolled back and
-//!    refused if it meets the damage. Votes and imports cannot be rolled back, and are refused if a declared value is damaged.
+//! 1. A write is proposed only after the values of its declared keys were read from the disk.
+//! 2. Once any disk read has failed, a client's write that may need the disk first runs outside the log, as a [`Trial`](shard::Trial).
+//!    If it reads a damaged value, it is rolled back and refused. The votes of cross-shard transactions and imports cannot be rolled
+//!    back, so they are refused if the value of one of their declared keys is damaged.
 
 use std::collections::BTreeMap;
 
 use base::Db;
-use commands::blocking::{ENDS, FINDS, TAKE, Wait};
-use commands::cross::{GUARD, is_batched, runs_script, spans_keyspace};
-use commands::import::IMPORT;
-use commands::transaction::EXEC;
-use commands::{Command, cold, damaged};
+use engine::blocking::{ENDS, FINDS, TAKE, Wait};
+use engine::cross::{GUARD, is_batched, runs_script, spans_keyspace};
+use engine::import::IMPORT;
+use engine::transaction::EXEC;
+use engine::{Command, cold, damaged};
 use keyspace::tier::{Damage, Fetch, Fetches, WARM_BYTES, take_damage};
 use keyspace::{Entry, ShardState};
 use shard::{Commands, Effects, Request, Shard};
 
-/// Further requests are scanned only while the values of the waiting ones take less than this. One request has the same limit.
+/// The limit on the values that are fetched ahead for queued writes: at this size, later requests are not scanned for cold values yet.
+/// It also limits the fetches of a single request.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// See the module.
+/// The disk reads that the queued writes of a sole voter wait for.
 #[derive(Default)]
 pub(super) struct ColdWrites {
-    /// The fetches of the requests that were scanned last, by ticket. Their entries find the values in memory.
+    /// The fetches of the requests in the last scan, by ticket. Holding them keeps the values in memory for when the writes are applied.
     scanned: BTreeMap<u64, Fetches>,
-    /// The first waiting request.
+    /// The ticket of the first request whose fetches are not done.
     blocked: Option<u64>,
-    /// The last trial may have renamed a damaged value, so no request is judged before its entry is applied.
+    /// The last trial may have renamed a damaged value, so no request is checked before the trial's entry is applied.
     follows_trial: bool,
 }
 
 impl ColdWrites {
-    /// Removes the `writes` that must not be proposed yet and returns them, or refuses them.
+    /// Leaves in `writes` only the requests that may be proposed now. Refuses those that need a damaged value, and returns those that
+    /// must stay queued.
     pub(super) fn screen(
         &mut self,
         writes: &mut Vec<Request>,
@@ -52,7 +55,7 @@ impl ColdWrites {
         }
         let mut ready = std::mem::take(writes).into_iter();
         while let Some(mut request) = ready.next() {
-            // A failed fetch would also fail the retry of the client.
+            // Drop the request's fetches: if a failed one were kept, the client's retry would fail too, without reading the disk again.
             let _fetched = self.scanned.remove(&request.ticket.0);
             if can_be_tried(&request.commands) && needs_trial(&request.commands, state) {
                 request.commands.set_trial();
@@ -101,7 +104,7 @@ impl ColdWrites {
         fetches.is_some_and(|it| !it.iter().all(Fetch::is_done))
     }
 
-    /// Whether the first of these requests waits for a fetch or an entry. A turn follows either.
+    /// Whether the first of these requests waits for a fetch or an apply. The end of either triggers a turn.
     pub(super) fn holds(&self, shard: &Shard, requests: &[Request]) -> bool {
         shard.is_leader()
             && requests[0].commands.has_writes()
@@ -131,7 +134,7 @@ fn declared_misses(commands: &Commands, state: &ShardState) -> Fetches {
         {
             return;
         }
-        // A job would read these itself, and then holds them twice.
+        // Also fetch large values ahead. Otherwise the job that applies the write would read them itself, and hold them in memory twice.
         let whole = entries((command, db, args), state).filter_map(|it| it.extent());
         for extent in whole.filter(|it| it.size_bytes() > WARM_BYTES) {
             if state.has_spare(3 * extent.size_bytes()) {
@@ -143,7 +146,8 @@ fn declared_misses(commands: &Commands, state: &ShardState) -> Fetches {
     all
 }
 
-/// The damage that the fetches of a request have found. The commit of a transaction is never refused: it may be decided.
+/// The damage, if any, in the values of the request's declared keys. Always `None` for the commit of a cross-shard transaction, which
+/// must not be refused because other shards may have committed already.
 fn declared_damage(commands: &Commands, state: &ShardState) -> Option<Damage> {
     if !commands.commits() {
         commands.for_each(|command, db, args| drop(cold::misses(command, args, state, db)));
@@ -151,7 +155,7 @@ fn declared_damage(commands: &Commands, state: &ShardState) -> Option<Damage> {
     take_damage()
 }
 
-/// Whether the undo log covers all its writes.
+/// Whether the commands can run as a trial, which requires that the undo log can roll back all their writes.
 fn can_be_tried(commands: &Commands) -> bool {
     let mut can = true;
     commands.for_each_write(|command, _, args| {
@@ -162,7 +166,7 @@ fn can_be_tried(commands: &Commands) -> bool {
     can
 }
 
-/// Whether a request may read a cold value, or give it another name.
+/// Whether a request may read or rename a cold value.
 fn needs_trial(commands: &Commands, state: &ShardState) -> bool {
     let mut needs = false;
     commands.for_each(|command, db, args| {

@@ -1,36 +1,38 @@
-//! Leadership on its way to another replica.
+//! Leadership transfer.
 //!
-//! While it is, the shard takes no proposals. Requests wait, for it is certain that they were not taken;
-//! once the other one leads they go there.
+//! During a transfer, the shard accepts no proposals. Requests wait, and are forwarded once the new leader is known. That is safe because
+//! they were never proposed.
 //!
-//! A leader that is too slow offers its leadership by itself. If that fails, as when its round trips outlast the offer, it steps down.
+//! A leader that is too slow starts a transfer by itself. If the transfer fails, for example because round trips outlast its deadline, the
+//! leader steps down.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use base::ReplicaId;
-use meta::Role;
+use cluster_map::Role;
 use shard::Shard;
 
 use crate::turn::TurnConfig;
 
-/// How long [`HandOver::keep`] holds while the replica does not lead.
+/// How long [`HandOver::keep`] stays in effect while the replica does not lead.
 const KEEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct HandOver {
-    /// Until then the other has time to take it.
+    /// The deadline of the current transfer.
     until: Option<Duration>,
-    /// Leadership is not to come back here.
+    /// The node is stopping, so the replica transfers leadership whenever it gains it.
     is_leaving: bool,
-    /// The term in which it has made an offer for being too slow.
+    /// The term in which the replica started a transfer because it was too slow.
     offered_as_slow: Option<u64>,
-    /// The [rank](Shard::slowness_rank) up to which an operator wants it to lead, and until when.
+    /// Set by `Order::KeepLeading`: the worst slowness [rank](Shard::slowness_rank) (0 well, 1 slow, 2 sick) at which the replica still
+    /// keeps its leadership, and when that exemption expires.
     kept: (u8, Duration),
 }
 
 impl HandOver {
-    /// Offers the leadership to that replica, if this one leads.
+    /// Starts a transfer to the replica `to`, if the local replica leads.
     pub(super) fn offer(
         &mut self,
         shard: &mut Shard,
@@ -41,13 +43,13 @@ impl HandOver {
         if to == shard.replica() || self.until.is_some() {
             return;
         }
-        // It refuses where there is nothing to offer, or nobody to take it: then nothing changes.
+        // Raft refuses if this replica does not lead or the target cannot. Nothing changes then.
         if shard.transfer(to).is_ok() {
             self.until = Some(now + config.election + 2 * config.heartbeat);
         }
     }
 
-    /// Offers it to whoever is furthest, now and later.
+    /// Transfers leadership to the best successor, now and whenever this replica leads again.
     pub(super) fn leave(&mut self, shard: &mut Shard, config: &TurnConfig, now: Duration) {
         self.is_leaving = true;
         if shard.is_leader()
@@ -57,7 +59,7 @@ impl HandOver {
         }
     }
 
-    /// Time has passed.
+    /// Expires the current transfer, and starts one if the node is stopping or the leader is too slow.
     pub(super) fn tick(&mut self, shard: &mut Shard, config: &TurnConfig, now: Duration) {
         if self.until.is_some_and(|until| now >= until) {
             self.give_up(shard);
@@ -83,22 +85,27 @@ impl HandOver {
         }
     }
 
-    /// See [`Order::KeepLeading`](crate::Order::KeepLeading).
+    /// Lets the replica lead although its node is slow, because an operator has chosen it. That holds unless the node gets slower still.
     pub(super) fn keep(&mut self, shard: &Shard, now: Duration) {
         self.kept = (shard.slowness_rank(shard.replica()), now + KEEP_TIMEOUT);
     }
 
-    /// The replica is gone.
+    /// Forgets the transfer of a destroyed replica.
     pub(super) fn end(&mut self) {
         self.until = None;
     }
 
-    /// Whether leadership was offered and nothing came of it yet.
+    /// Whether a transfer is in progress.
     pub(super) fn is_under_way(&self) -> bool {
         self.until.is_some()
     }
 
-    /// Whether requests wait for the other replica to lead.
+    /// Whether this node is stopping.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.is_leaving
+    }
+
+    /// Whether requests must wait for the new leader. Ends a transfer that has succeeded or expired.
     pub(super) fn holds_requests(&mut self, shard: &mut Shard, now: Duration) -> bool {
         let has_successor = !shard.is_leader() && shard.leader().is_some();
         if has_successor || self.until.is_none_or(|until| now >= until) {
@@ -108,15 +115,16 @@ impl HandOver {
         true
     }
 
-    /// From here on requests are taken again, by the shard too: it would refuse them and get them back at once, until its own
-    /// patience had ended.
+    /// Ends the transfer, here and in `shard`. Otherwise, until its own timeout, `shard` would refuse each request as `NotLeader`, and
+    /// the turn would at once give it the same request again.
     fn give_up(&mut self, shard: &mut Shard) {
         self.until = None;
         shard.keep_leading();
     }
 }
 
-/// Of the fittest voters, the one that can take over soonest.
+/// The best next leader among the other active voters. It prefers nodes that are not sick (very slow), then those that are neither being
+/// drained nor out of disk space, then those that are not slow (`Shard::fitness`), and then the longest matching log.
 fn successor(shard: &Shard) -> Option<ReplicaId> {
     let is_voter = |replica| {
         let member = shard.membership().get(replica);

@@ -3,24 +3,26 @@
 //! At each tick, the leader sends a sample of the keys that its reads have found in memory. A follower treats them as reads of its
 //! own. So both see the same distribution, and keep about the same values. A lost sample does no harm.
 
-use base::{Db, Feature, Timestamp};
+use base::{Db, Timestamp};
 use keyspace::ShardState;
 use keyspace::tier::{self, Fetch, Miss};
+use shard::Shard;
 
-use super::{Outputs, Outside, Turn};
+use super::memory::Memory;
+use super::{Environment, Outputs, TurnConfig};
 use crate::wire::HOT_KEYS_MAX;
 
-/// The shards share [`HOT_KEYS_MAX`], but each samples at least so many keys.
+/// Each shard's sample gets an equal part of [`HOT_KEYS_MAX`], but at least this many keys.
 const KEYS_MIN: usize = 16;
-/// A follower loads at most so much of one sample, on a node with much memory.
+/// The most bytes that a follower loads for one sample, on a node with ample memory.
 const LOAD_BYTES: usize = 32 << 20;
 
-/// The state of a follower.
+/// The keys that a follower is loading into memory because its leader has read them.
 #[derive(Default)]
 pub(super) struct Warming {
     /// The last sample, until the next tick.
-    pub(super) received: Vec<(Db, Vec<u8>)>,
-    /// Later samples load nothing until these are done, so a slow disk gets no backlog.
+    received: Vec<(Db, Vec<u8>)>,
+    /// Later samples load nothing until these fetches are done, so a slow disk gets no backlog.
     loading: Vec<(Db, Vec<u8>, Fetch)>,
 }
 
@@ -35,7 +37,7 @@ impl Warming {
         let read = |db, key: &[u8]| {
             let entry = state.entry(db, key)?;
             let result = tier::try_read(|| entry.warm());
-            // The leader has used it at least twice.
+            // Count two uses, because the leader has used the value at least twice: it was already in memory when it was sampled.
             (0..2).for_each(|_| entry.touch(now));
             match result {
                 Err(Miss::Cold(mut fetches)) => fetches.pop(),
@@ -57,29 +59,38 @@ impl Warming {
             }
         }
     }
-}
 
-impl Turn {
-    /// Call it at each tick at which the keyspace can be read.
-    pub(super) fn share_hot_keys(&mut self, outside: &mut impl Outside, out: &mut Outputs) {
-        let is_on = self.config.format.has(Feature::Tiering)
-            && outside.read_keyspace(|state| state.tier.is_on());
-        let Some(shard) = self.shard.as_ref().filter(|_| is_on) else {
-            return self.warming = Warming::default();
+    pub(super) fn receive(&mut self, sample: Vec<(Db, Vec<u8>)>) {
+        self.received = sample;
+    }
+
+    /// Sends a sample as leader, or loads one as follower. Call it at each tick at which the keyspace can be read.
+    pub(super) fn share(
+        &mut self,
+        shard: Option<&Shard>,
+        memory: &Memory,
+        config: &TurnConfig,
+        env: &mut impl Environment,
+        out: &mut Outputs,
+    ) {
+        let is_on = env.read_keyspace(|state| state.tier.is_on());
+        let Some(shard) = shard.filter(|_| is_on) else {
+            return *self = Warming::default();
         };
         let members = shard.membership().members().iter().map(|it| it.node);
         let followers =
-            Vec::from_iter(members.filter(|it| shard.is_leader() && *it != self.config.node));
-        let (now, limit_bytes) = (outside.now().wall, self.memory.buffer_bytes(LOAD_BYTES));
-        let keys = outside.read_keyspace(|state| {
-            self.warming.advance(state, now, limit_bytes, out);
+            Vec::from_iter(members.filter(|it| shard.is_leader() && *it != config.node));
+        let (now, limit_bytes) = (env.now().wall, memory.buffer_bytes(LOAD_BYTES));
+        let keys = env.read_keyspace(|state| {
+            self.advance(state, now, limit_bytes, out);
             let mut keys = state.tier.hot_keys.take(match followers.is_empty() {
                 true => 0,
                 false => KEYS_MIN.max(HOT_KEYS_MAX / state.slots.map().shards() as usize),
             });
             keys.sort_unstable();
             keys.dedup();
-            // Commands such as TYPE neither load nor touch, and `OBJECT IDLETIME` asks the followers too.
+            // Keep only keys that were just touched and whose values are in memory. Commands such as `TYPE` do neither, and a follower
+            // must not touch their keys: that would change `OBJECT IDLETIME`, which asks the followers too.
             keys.retain(|(db, key)| {
                 (state.entry(*db, key)).is_some_and(|it| {
                     it.idle_seconds(now) == 0 && tier::peek(|| it.warm()).is_some()
@@ -88,7 +99,7 @@ impl Turn {
             keys
         });
         for follower in followers.into_iter().filter(|_| !keys.is_empty()) {
-            out.outbox.put_hot_keys(follower, self.config.shard, &keys);
+            out.outbox.put_hot_keys(follower, config.shard, &keys);
         }
     }
 }

@@ -1,36 +1,32 @@
-//! What comes in for a shard: of sessions here, of other nodes, of whoever runs the node.
+//! The inputs of a turn: requests of local sessions, messages of other nodes, and orders from the rest of the node.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use base::{Format, NodeId, ReplicaId, ShardId};
+use cluster_map::Change;
 use keyspace::{Settings, ShardState};
-use meta::Change;
-use shard::{
-    CheckRequest, Commands, JobDone, MemberChange, Refusal, Request, SnapshotMeta, Ticket,
-};
+use shard::{CheckRequest, JobDone, MemberChange, Refusal, Request, SnapshotMeta, Ticket};
 use wal::StoredEntry;
 
-use crate::control::ShardOrder;
-use crate::transfer::Unloaded;
-use crate::wire::{Feed, Inquiry, Outbox, Outcome, Parcel, WaitNews};
+use crate::snapshot::Unloaded;
+use crate::wire::{Envelope, Feed, FromPeer};
 
-/// What has come in for a shard since its last turn. The turn takes out what it deals with.
+/// The inputs that have arrived for a shard since its last turn. The turn removes those that it handles.
 #[derive(Default)]
 pub struct Inputs {
-    /// About half a heartbeat has passed. What is to happen some time after something happens at ticks.
+    /// Set about twice per heartbeat interval. Timeouts are checked at ticks.
     pub tick: bool,
-    /// Of sessions on this node; the tickets are below 2^63.
+    /// Requests of local sessions. Their tickets are below 2^63.
     pub requests: Vec<Request>,
-    /// Sessions that no longer wait for a key.
-    pub leaves: Vec<Leave>,
-    /// In the order in which it came.
+    /// Cancellations of blocking commands.
+    pub cancellations: Vec<Cancellation>,
+    /// Messages of other nodes, in arrival order.
     pub from_peers: Vec<FromPeer>,
-    /// The bytes that [`Inputs::admit`] has taken since `from_peers` was last empty.
+    /// The bytes that [`Inputs::admit`] has accepted since `from_peers` was last empty.
     peer_bytes: usize,
-    /// What control, the transfer of snapshots and whoever stops the node want.
+    /// Orders from control, snapshot tasks and shutdown.
     pub orders: Vec<Order>,
-    /// What became of [`Outputs::job`](crate::Outputs::job).
+    /// The result of [`Outputs::job`](crate::Outputs::job).
     pub job: Option<JobDone>,
 }
 
@@ -38,14 +34,14 @@ impl Inputs {
     /// The limit of [`Inputs::admit`] on a real node: more than a leader has in flight to one replica.
     pub const PEER_BYTES: usize = 80 << 20;
 
-    /// Queues a peer's message for `shard`. With more than `limit_bytes` queued, Raft messages and events are dropped, and
-    /// forwarded commands get the returned refusal.
+    /// Queues a peer's message for `shard`. If more than `limit_bytes` are already queued, drops Raft messages, hot keys and events, and
+    /// refuses forwarded commands: the returned envelope holds that refusal.
     pub fn admit(
         &mut self,
         shard: ShardId,
         message: FromPeer,
         limit_bytes: usize,
-    ) -> Option<Parcel> {
+    ) -> Option<Envelope> {
         if self.from_peers.is_empty() {
             self.peer_bytes = 0;
         }
@@ -57,7 +53,7 @@ impl Inputs {
                 message: Feed::Events { events, .. },
                 ..
             } => match is_full {
-                // The next message shows the gap.
+                // The subscriber detects the gap at the next message.
                 true => return None,
                 false => events.len(),
             },
@@ -67,292 +63,186 @@ impl Inputs {
             // Replies and connection events must not be lost.
             _ => 0,
         };
-        // One very large message leaves space for heartbeats and for other clients.
+        // Count a message as at most 3/4 of the limit, so that a very large one leaves space for heartbeats and for other clients.
         self.peer_bytes += bytes.min(limit_bytes / 4 * 3);
         self.from_peers.push(message);
         None
     }
 }
 
-/// A session is done with waiting for a key: its time is over, or it has gone.
+/// Cancels a blocking command, because it has timed out or its client has disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leave {
-    /// The request that waits. One that was answered meanwhile is no concern; so a ticket must not be used again
-    /// soon.
+pub struct Cancellation {
+    /// The blocked request. A request that was answered meanwhile is ignored, so tickets must not be reused soon.
     pub ticket: Ticket,
-    /// Whether nobody is there to hear the answer.
+    /// Whether the client has disconnected.
     pub is_gone: bool,
 }
 
-impl FromPeer {
-    /// The answer of a node whose shards have not started. Its sender must know that forwarded commands were not taken.
-    pub fn refusal_before_start(&self, shard: ShardId) -> Option<Parcel> {
-        self.refusal(shard, Refusal::NotLeader { leader: None })
-    }
-
-    fn refusal(&self, shard: ShardId, refusal: Refusal) -> Option<Parcel> {
-        let FromPeer::Forward { from, id, .. } = self else {
-            return None;
-        };
-        let mut outbox = Outbox::default();
-        outbox.put_forwarded(*from, shard, *id, &Err(refusal));
-        outbox.drain().next()
-    }
-}
-
-/// What the connections to other nodes bring.
-#[derive(Debug)]
-pub enum FromPeer {
-    /// A message of a replica.
-    Raft {
-        /// Its node.
-        from: NodeId,
-        /// The message.
-        bytes: Vec<u8>,
-    },
-    /// Commands of sessions on another node.
-    Forward {
-        /// The node.
-        from: NodeId,
-        /// Comes back with the outcome.
-        id: u64,
-        /// A leader of a later term must not take writes among them: their node may know already that nobody has taken
-        /// them, and have sent them elsewhere. [`u64::MAX`] where no log would tell it.
-        ///
-        /// If they only read, it is the term of the sender's replica, which counts toward the majority that confirms them.
-        last_term: u64,
-        /// The commands, checked.
-        commands: Commands,
-        /// It is one command that waits for a key and was found to have nothing before. Nothing is to be taken for it
-        /// before its node was called, so that it can be sent again whatever becomes of this.
-        has_waited: bool,
-    },
-    /// What became of commands that were forwarded.
-    Forwarded {
-        /// The node that they were forwarded to.
-        from: NodeId,
-        /// Which forward this answers.
-        id: u64,
-        /// What became of it.
-        outcome: Outcome,
-    },
-    /// A part of such an outcome.
-    Piece {
-        /// The node.
-        from: NodeId,
-        /// Which forward this answers.
-        id: u64,
-        /// The part.
-        piece: crate::wire::Piece,
-    },
-    /// A question for the outcome of a forwarded write, or its answer.
-    Inquiry {
-        /// The node.
-        from: NodeId,
-        /// Which forward it was.
-        id: u64,
-        /// The message.
-        inquiry: Inquiry,
-    },
-    /// What was forwarded to that node and is not answered takes long there, and is not lost.
-    Working {
-        /// The node.
-        from: NodeId,
-    },
-    /// That node is running, but a long step delays its messages. See [`crate::Watchdog`].
-    Stalled {
-        /// The node.
-        from: NodeId,
-        /// Whether it led the shard after its last turn.
-        leads: bool,
-    },
-    /// Of a command that waits for a key, here or there.
-    Waiting {
-        /// The node.
-        from: NodeId,
-        /// Which forward it was.
-        id: u64,
-        /// What becomes of it.
-        news: WaitNews,
-    },
-    /// About the events of the shard.
-    Feed {
-        /// The node.
-        from: NodeId,
-        /// The message.
-        message: Feed,
-    },
-    /// A sample of the keys that the leader reads.
-    HotKeys(Vec<(base::Db, Vec<u8>)>),
-    /// A payload of the outbox could not be queued for sending: it is certain that it did not arrive.
-    Unsent {
-        /// Whom it was for.
-        to: NodeId,
-        /// As the [`Parcel`](crate::wire::Parcel) had it.
-        forwards: Range<u64>,
-    },
-    /// A connection was lost, and with it perhaps payloads of either side.
-    Lost(NodeId),
-    /// There is a connection.
-    Greeted(NodeId),
-}
-
-/// What is wanted of a shard.
+/// An instruction or notification for a shard from the rest of the node.
 pub enum Order {
-    /// Its members are to change, if this replica leads. What cannot be done now is dropped.
+    /// Changes the membership, if this replica leads. A change that is not possible now is dropped.
     Members(MemberChange),
-    /// Leadership goes to that replica, if this one leads.
+    /// Transfers leadership to that replica, if this one leads.
     Lead(ReplicaId),
-    /// Leadership goes to whichever replica can take it, now and whenever this one comes to lead again,
-    /// for this node is about to stop.
+    /// Transfers leadership to any suitable replica, now and whenever this one leads again, because the node is about to stop.
     HandOver,
-    /// The map is to change, in shard 0. Answered in [`Outputs::changes`](crate::Outputs::changes).
+    /// Proposes a change of the cluster map in shard 0. Answered in [`Outputs::changes`](crate::Outputs::changes).
     Change {
-        /// Comes back with the answer.
+        /// Identifies the answer.
         ticket: Ticket,
-        /// The change.
+        /// The change to propose.
         change: Change,
     },
-    /// That node is said to lead, or nobody is.
+    /// Reports the leader according to gossip.
     Hint {
-        /// The node.
+        /// `None` if no leader is known.
         leader: Option<NodeId>,
     },
-    /// See [`ShardOrder::Progress`].
+    /// The term and the commit index of the shard's leader, according to gossip.
     Progress(u64, u64),
-    /// Whether the leader reports a script that has run for longer than the threshold.
+    /// Whether the leader reports a script that has run for longer than `busy-reply-threshold`.
     Busy(bool),
-    /// `busy-reply-threshold` is this now.
+    /// Sets `busy-reply-threshold`.
     BusyThreshold(super::BusyThreshold),
-    /// The nodes that have replicas, as far as the map knows: one of them can tell who leads.
+    /// The nodes that have replicas according to the cluster map. They are asked when the leader is unknown.
     Placed(Vec<NodeId>),
-    /// The slow nodes, and while there are any, those that are drained or have a full disk.
-    Slow(meta::SlowNodes, Vec<NodeId>),
-    /// See [`ShardOrder::KeepLeading`].
+    /// The nodes that report themselves as slow. The second field lists the other nodes that should not lead, because they are being
+    /// drained or have a full disk. It is filled only while some node is slow.
+    Slow(cluster_map::SlowNodes, Vec<NodeId>),
+    /// An operator is making this node the leader although it is slow. The replica keeps the leadership unless the node gets slower still.
     KeepLeading,
     /// All nodes support this format: new entries use it.
     Format(Format),
-    /// If this node leads: the replicas compute digests of their state.
+    /// Whether a running member of a release before 0.4.0 keeps the format from rising. Requests then come only from nodes of 0.4.0,
+    /// which serve in the old format, so they must not wait for the new one.
+    OldMember(bool),
+    /// Makes all replicas compute digests of their state, if this replica leads.
     Check(CheckRequest),
-    /// [`Outputs::relay`](crate::Outputs::relay) has ended: its entry, if shard 0 has applied it.
+    /// The request that relayed Pub/Sub messages to shard 0 ([`Outputs::relay`](crate::Outputs::relay)) has ended. Holds the last log entry
+    /// that it covered, or `None` if shard 0 has not applied it.
     Relayed(Option<keyspace::EntryId>),
-    /// Reads on this node wait until the replica has applied more, so its leader should hold nothing back.
+    /// Local reads are waiting for the replica to apply more entries, so the leader should send it entries at once instead of batching
+    /// them.
     ReadsWait,
-    /// A client waits for copies of its writes, so a leader should send what it holds back.
+    /// A client waits for its writes to be replicated, so a leader should send the entries that it is delaying for some followers.
     CopiesWanted,
     /// The state of this replica differs from the majority's: it stops serving.
     Quarantine(ReplicaId),
-    /// See [`shard::Shard::retire`].
+    /// Quarantines the replica if it has found damaged values on its disk, unless it leads. See [`shard::Shard::retire`].
     Retire,
-    /// See [`shard::Shard::note_durable_quarantine`].
+    /// The quarantine of this damaged replica is recorded on disk, so that it outlasts a restart. The index is that of the last entry which
+    /// the replica had applied correctly.
     Held(ReplicaId, u64),
-    /// See [`shard::Shard::reinstate`].
+    /// Ends the replica's quarantine for damaged values, if all other voters are in this list. It names the voters that are quarantined
+    /// too, and have applied no more entries correctly than this replica. See [`shard::Shard::reinstate`].
     Reinstate(Vec<ReplicaId>),
-    /// The shard is to regain its quorum with these replicas.
+    /// Restores the shard's quorum from these surviving replicas.
     Recover(shard::Survivors),
-    /// See [`shard::Shard::note_set_aside`].
+    /// This replica, whose log has forked from the leader's, has saved a durable snapshot for the operator. It may be replaced now.
     SetAside(ReplicaId),
-    /// See [`shard::Shard::compare_with_leader`].
-    Compare(ReplicaId, meta::TermStarts),
+    /// Tells a removed replica, which gets no more Raft messages, where the terms begin in the leader's log. If that contradicts its own
+    /// log, the replica is kept until it has saved a snapshot for the operator.
+    Compare(ReplicaId, cluster_map::TermStarts),
     /// A snapshot of the replica is complete on this node's disk.
     SnapshotMade {
-        /// Whose.
+        /// The replica that the snapshot belongs to.
         replica: ReplicaId,
-        /// What it holds.
+        /// The snapshot's log position and membership.
         meta: SnapshotMeta,
-        /// How large it is.
+        /// The size of the snapshot.
         bytes: u64,
     },
     /// A received snapshot is verified. If the replica still needs it, it drops its state: see
     /// [`Outputs::unloaded`](crate::Outputs::unloaded).
     Unload {
-        /// Whose.
+        /// The receiving replica.
         replica: ReplicaId,
         /// The number of the transfer.
         transfer: u64,
-        /// What it holds.
+        /// The snapshot's log position and membership.
         meta: SnapshotMeta,
     },
-    /// That snapshot could not be loaded, and this is the dropped state again.
+    /// Restores the dropped state, because the received snapshot could not be loaded.
     Reload(Unloaded, Box<ShardState>),
-    /// A snapshot of another replica has arrived, is complete on this node's disk as this replica's own,
-    /// and is loaded.
+    /// Installs a received snapshot, which is complete on this node's disk and already loaded.
     Install {
-        /// Whose.
+        /// The receiving replica.
         replica: ReplicaId,
-        /// What it holds.
+        /// The snapshot's log position and membership.
         meta: SnapshotMeta,
-        /// How large it is.
+        /// The size of the snapshot.
         bytes: u64,
-        /// The state.
+        /// The state that was loaded from the snapshot.
         keyspace: Box<ShardState>,
     },
     /// A part of a snapshot of the replica was sent to another node.
     SnapshotSent {
-        /// Whose.
+        /// The sending replica.
         replica: ReplicaId,
-        /// To whom.
+        /// The receiving node.
         to: NodeId,
-        /// The last entry that it holds.
+        /// The index of the last entry in the snapshot.
         index: u64,
-        /// So many bytes, of so many.
+        /// The bytes sent so far, and the total.
         sent: (u64, u64),
     },
-    /// What became of [`Outputs::entries`](crate::Outputs::entries): none, if they could not be read.
+    /// The entries that were read back from the log, as [`Outputs::entries`](crate::Outputs::entries) asked.
     EntriesRead {
-        /// Whose.
+        /// The replica that asked for the entries.
         replica: ReplicaId,
-        /// They follow each other; the first one is the first that was wanted.
+        /// Consecutive entries from the first requested one on. Empty if they could not be read.
         entries: Vec<StoredEntry>,
     },
-    /// The snapshot that [`Outputs::fetch`](crate::Outputs::fetch) asked for cannot be had.
+    /// The snapshot that [`Outputs::fetch`](crate::Outputs::fetch) asked for is not available.
     FetchFailed,
-    /// This node is to have that replica, empty at first. Another one that it has goes.
+    /// Creates an empty replica. Any other local replica of the shard is destroyed.
     Create {
-        /// Never used before.
+        /// An id that was never used before.
         replica: ReplicaId,
     },
-    /// This node is to have an initial voter of a new shard, unless it has had it before.
+    /// Bootstraps an initial voter of a new shard, unless this node has had that replica before.
     Found {
-        /// The voter.
+        /// The id of the voter.
         replica: ReplicaId,
-        /// The initial state.
+        /// The initial log position and membership.
         meta: SnapshotMeta,
     },
     /// The snapshot for [`Order::Found`] is durable.
     Founded {
-        /// The voter.
+        /// The id of the voter.
         replica: ReplicaId,
-        /// What it holds.
+        /// The snapshot's log position and membership.
         meta: SnapshotMeta,
-        /// How large it is.
+        /// The size of the snapshot.
         bytes: u64,
     },
     /// The cluster has this many shards now. A shard beyond them refuses all requests.
     Shards(u32),
-    /// See [`shard::Shard::keep_log`].
+    /// Keeps the log entries after this index on disk for the continuous backup. `None` means that disk space is short, so that none are
+    /// kept for it. See [`shard::Shard::keep_log`].
     KeepLog(Option<u64>),
     /// Replaces [`TurnConfig::catch_up_bytes`](crate::TurnConfig::catch_up_bytes).
     CatchUpBytes(usize),
-    /// A replica is to be no member any more, if so many vote as the leader knows.
+    /// Removes a member, if the shard has the expected number of voters.
     Remove {
-        /// Which.
+        /// The member to remove.
         replica: ReplicaId,
-        /// How many.
+        /// The expected number of voters before the removal.
         voters: u8,
     },
-    /// What matters to data of the newest settings that this node knows. A leader whose shard lacks them has it adopt them.
+    /// The data-related part of the newest settings that this node knows. A leader proposes them if its shard lacks them.
     Settings(Arc<Settings>),
-    /// This node no longer has that replica. [`Outputs::destroyed`](crate::Outputs::destroyed) tells when
-    /// that is on disk.
+    /// Destroys the local replica. [`Outputs::destroyed`](crate::Outputs::destroyed) reports when that is durable.
     Destroy {
-        /// Which.
+        /// The order is ignored if the local replica has another id.
         replica: ReplicaId,
     },
 }
 
 impl Order {
-    /// Whether it replaces the state, and so has to wait for a job, or until a forked one is set aside.
+    /// Whether the order replaces the replica's state. Such an order waits until no job runs, and until a replica whose log has forked
+    /// from the leader's has saved a snapshot for the operator (`Shard::awaits_set_aside`).
     pub(super) fn replaces_state(&self) -> bool {
         matches!(
             self,
@@ -362,40 +252,5 @@ impl Order {
                 | Order::Install { .. }
                 | Order::Founded { .. }
         )
-    }
-}
-
-impl From<ShardOrder> for Order {
-    fn from(order: ShardOrder) -> Order {
-        match order {
-            ShardOrder::Create { replica } => Order::Create { replica },
-            ShardOrder::Found { replica, meta } => Order::Found {
-                replica,
-                meta: *meta,
-            },
-            ShardOrder::Shards(shards) => Order::Shards(shards),
-            ShardOrder::Compare(replica, terms) => Order::Compare(replica, terms),
-            ShardOrder::Destroy { replica } => Order::Destroy { replica },
-            ShardOrder::AddLearner { replica, node } => {
-                Order::Members(MemberChange::AddLearner { replica, node })
-            }
-            ShardOrder::Promote { replica } => Order::Members(MemberChange::Promote { replica }),
-            ShardOrder::Remove { replica, voters } => Order::Remove { replica, voters },
-            ShardOrder::Lead { to } => Order::Lead(to),
-            ShardOrder::Change { ticket, change } => Order::Change { ticket, change },
-            ShardOrder::Hint { leader } => Order::Hint { leader },
-            ShardOrder::Progress(term, commit) => Order::Progress(term, commit),
-            ShardOrder::Busy(is_busy) => Order::Busy(is_busy),
-            ShardOrder::Placed(nodes) => Order::Placed(nodes),
-            ShardOrder::Slow(slow, unfit) => Order::Slow(slow, unfit),
-            ShardOrder::KeepLeading => Order::KeepLeading,
-            ShardOrder::Format(format) => Order::Format(format),
-            ShardOrder::Check(request) => Order::Check(request),
-            ShardOrder::Quarantine(replica) => Order::Quarantine(replica),
-            ShardOrder::Held(replica, index) => Order::Held(replica, index),
-            ShardOrder::Retire => Order::Retire,
-            ShardOrder::Reinstate(outranked) => Order::Reinstate(outranked),
-            ShardOrder::Recover(survivors) => Order::Recover(survivors),
-        }
     }
 }

@@ -1,16 +1,20 @@
 //! The leader's side of memory limits: it logs evictions, and gives each entry a [`Budget`].
 //!
-//! Only the leader knows which keys were read, so it chooses the keys to evict, one entry at a time. The budget bounds
-//! what writes add meanwhile. It is the shard's data size plus the shard's share of the node's free memory. Writes that
-//! are predicted to exceed the share, or to have large replies, are a burst: one shard of a node at a time may have one in flight.
+//! Only the leader knows which keys were read, so it chooses the keys to evict, with one eviction entry in flight at a time. The budget
+//! limits how large the shard may grow while an entry is applied: to its current data size plus its share of the node's free memory.
 //!
-//! Of several shards, each evicts its [share](crate::memory::shares) of the excess of the fullest node that holds it. A shard
-//! whose keys are clearly colder than those that another one is losing also frees memory ahead of the limit.
+//! A *burst* is a batch of writes that is predicted to exceed that share, or to have large replies. It gets a larger share, so only one
+//! shard of a node at a time may have a burst in flight.
 //!
-//! Deleted data that a snapshot retains counts for the hard limit alone. Eviction cannot free it, and writes wait for it. They
-//! also wait for data that was just freed to leave the resident memory that nodes report.
+//! A node's *excess* is the amount by which its data exceeds `maxmemory`. With several shards, each evicts its
+//! [share](crate::memory::shares) of the excess of the fullest node that has a replica of it. If a shard's keys are clearly colder (less
+//! used) than those that another shard is evicting, it evicts before the limit is reached, to make space for that shard.
 //!
-//! If a replica has tiering, [`tiered`] decides the excess, the budget and the waits instead.
+//! The *soft limit* is where eviction or refusal begins, and the *hard limit* protects the process itself. Deleted data that a running
+//! snapshot still holds counts only against the hard limit. Eviction cannot free it, so writes wait for the snapshot. Writes also wait
+//! if data was just freed, but the resident memory that the nodes report does not show that yet.
+//!
+//! If a replica has tiering, which *spills* values from memory to disk, [`tiered`] decides the excess, the budget and the waits instead.
 
 mod ceilings;
 mod tiered;
@@ -19,36 +23,39 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::spare::Spare;
 use base::{Db, Feature, ShardId};
-use commands::cold;
-use commands::eviction::{EVICT, FULL, NO, YES};
+use engine::cold;
+use engine::eviction::{EVICT, FULL, NO, YES};
 use keyspace::tier::take_damage;
 use keyspace::{Budget, Coldness, Keyspace, Measure, Policy, Relief, ShardState};
-use shard::{Commands, Priority, Request, Shard};
+use shard::{Commands, Effects, Priority, Request, Shard};
 
-use super::outside::TurnClock;
-use super::{Outside, Turn, TurnConfig, Worker};
+use super::environment::Context;
+use super::shard_log::ShardLog;
+use super::{Environment, TurnConfig};
 use crate::memory::shares::{Overdue, Usage};
 use crate::memory::tiers::Sizes;
 use crate::memory::{Capacity, Limits, NodeMemory};
 use ceilings::{Bound, Demand};
 use tiered::{Stage, Tiered};
 
-/// So many keys go at a time at most, and twice as many as there were writes since the last time.
+/// One entry evicts at most this many keys, plus two for each write since the last eviction.
 const EVICTED: usize = 1000;
-/// A request counts as one more write for each this many bytes, because one command may hold many keys.
+/// For the limit in `EVICTED`, a request counts as one more write per this many bytes, because one command may add many keys.
 const WRITE_BYTES: usize = 64;
-/// Less growth than this is never a burst, and no reason for replicas to evict on their own.
+/// Growth below this size is negligible: it is never a burst, and never makes replicas evict keys without the leader.
 const SMALL_BYTES: usize = 1 << 20;
-/// A shard evicts this much beyond its share for its own writes, so that small writes need not wait for another shard's turn.
+/// Before its own writes, a shard counts itself as this much larger when the excess is divided. So it evicts enough for small writes by
+/// itself, and they need not wait for another shard to evict.
 const BEYOND_SHARE_BYTES: usize = 64 << 10;
-/// A cold shard keeps this fraction of `maxmemory` free for warmer ones.
+/// A shard with cold keys evicts until `maxmemory` divided by this is free, for the shards with hotter keys.
 const YIELDED_DIVISOR: usize = 32;
 /// Freed data may show in the reported resident memory for this long.
 const RESIDENT_LAG: Duration = Duration::from_secs(5);
-/// A move that makes no progress for this long has most likely been given up.
+/// A slot migration that makes no progress for this long has most likely been abandoned.
 const MOVE_IDLE: Duration = Duration::from_secs(60);
-/// Work that waits for a burst or for memory tries again this often.
+/// The retry interval of writes that wait for another shard's burst or for memory.
 pub(super) const BURST_RETRY: Duration = Duration::from_millis(1);
 
 /// The term and index of an entry.
@@ -56,46 +63,48 @@ type EntryId = (u64, u64);
 
 /// The memory accounting of one shard.
 pub(super) struct Memory {
-    pub(super) node: Arc<NodeMemory>,
+    node: Arc<NodeMemory>,
     shard: ShardId,
-    /// As of the last tick.
+    /// The memory capacity of the shard's nodes, as of the last tick.
     capacity: Option<Capacity>,
     /// This shard's part of [`NodeMemory::used_bytes`], and the applied index at which it was measured.
     published: (usize, u64),
-    /// Its part of [`NodeMemory::retained_bytes`].
+    /// This shard's part of [`NodeMemory::retained_bytes`]: memory beside the live data, such as deleted values that a snapshot holds.
     retained_bytes: usize,
-    /// The most that the node's data and snapshots took at a tick within about [`RESIDENT_LAG`], and when.
+    /// The recent peak of the memory that the node's data and snapshots take, and when it was measured. It is sampled at ticks, and
+    /// forgotten after [`RESIDENT_LAG`].
     recent_peak: (usize, Duration),
     /// [`Keyspace::data_bytes`] as of the last tick.
-    pub(super) data_bytes: usize,
-    /// [`ShardState::move_progress`], and since when it has not changed.
+    data_bytes: usize,
+    /// A number that changes while a slot migration makes progress ([`ShardState::move_progress`]), and since when it has not changed.
     move_progress: (usize, Duration),
     /// The last eviction entry.
     eviction: EntryId,
-    /// The bytes that it frees. Other shards count them as free, so that they do not evict for the same excess.
+    /// The bytes that this eviction frees. Other shards count them as free, so that they do not evict for the same excess.
     eviction_bytes: usize,
     /// [`keyspace::Metrics::evicted_keys`] as of the last tick.
     evicted_keys: u64,
-    /// See [`Usage::evicts_at`].
+    /// If the shard has evicted keys between its last two ticks: how cold the keys are that it would evict next.
     evicts_at: Option<Coldness>,
     overdue: Overdue,
-    /// Until the next tick, the shard evicts down to this memory for another node, for warmer shards, or for an overdue excess.
+    /// The size to evict down to when a replica's node is full, shards with hotter keys need memory, or this node has stayed over
+    /// `maxmemory`. Recomputed at each tick; `usize::MAX` if none of these applies.
     target_bytes: usize,
     /// The writes that were proposed since the last eviction entry.
     writes: usize,
     /// The entry of this shard's burst.
     burst: Option<EntryId>,
     /// Since when writes have waited to begin a burst, or for memory that is being freed.
-    pub(super) waits_since: Option<Duration>,
-    /// See [`Turn::refuses_for_memory`].
+    waits_since: Option<Duration>,
+    /// Whether, at the last tick, this replica led and a memory limit made it refuse writes that add data.
     refuses: bool,
     tiered: Option<Tiered>,
-    /// What the node has of this shard's tiers.
+    /// The sizes of this shard's tiers, as last reported to the node.
     sizes: Option<Sizes>,
-    /// With a full disk: the cold data that entries in flight bring into memory, and the last of them.
+    /// With a full disk: the bytes of cold data that entries in flight load into memory, and the last of those entries.
     thawing: (usize, EntryId),
-    /// The last result of [`Memory::check_spilling`].
-    pub(super) holds_apply: bool,
+    /// Whether committed entries wait until values have spilled to disk, as [`Memory::check_spilling`] last decided.
+    holds_apply: bool,
 }
 
 impl Memory {
@@ -142,13 +151,13 @@ impl Memory {
         self.node.used_bytes().saturating_sub(self.published.0)
     }
 
-    /// Whether several shards evict.
+    /// Whether eviction is enabled and there are several shards to divide it among.
     fn shares_eviction(&self, keyspace: &Keyspace) -> bool {
         let eviction = keyspace.eviction();
         self.node.shards() > 1 && eviction.limit_bytes > 0 && eviction.policy != Policy::NoEviction
     }
 
-    /// The part of the node's excess that other shards are to evict, if this one grows by `ahead`.
+    /// The part of the node's excess that other shards must evict, if this shard grows by `ahead` bytes.
     fn share_of_others(&self, keyspace: &Keyspace, ahead: usize, excess: usize) -> usize {
         if excess == 0 || !self.shares_eviction(keyspace) {
             return 0;
@@ -194,10 +203,10 @@ impl Memory {
         self.node.shares().set_usage(self.shard, usage);
     }
 
-    /// Compares the shard with the others, at a tick.
-    fn set_target(&mut self, shard: Option<&Shard>, outside: &mut impl Outside) {
+    /// At a tick, compares the shard with the node's other shards to set its eviction target.
+    fn set_target(&mut self, shard: Option<&Shard>, env: &mut impl Environment) {
         (self.evicts_at, self.target_bytes) = (None, usize::MAX);
-        let (shares_eviction, limit, evicted) = outside.read_keyspace(|keyspace| {
+        let (shares_eviction, limit, evicted) = env.read_keyspace(|keyspace| {
             (
                 self.shares_eviction(keyspace),
                 keyspace.eviction().limit_bytes,
@@ -214,14 +223,15 @@ impl Memory {
         let lacking = (used + limit / YIELDED_DIVISOR).saturating_sub(limit);
         let mut coldness = None;
         if lacking > 0 {
-            let (now, random) = (outside.now().wall, outside.draw());
-            coldness = outside.read_keyspace(|keyspace| keyspace.coldness(now, random));
+            let (now, random) = (env.now().wall, env.draw());
+            coldness = env.read_keyspace(|keyspace| keyspace.coldness(now, random));
         }
         self.evicts_at = coldness.filter(|_| has_evicted);
         if !shard.is_leader() {
             return;
         }
-        // Followers see no reads, so their shards can seem colder than they are, but not warmer.
+        // Of shards that it does not lead, this node sees no reads, so their keys can seem colder than they are, but never hotter. So if
+        // such a shard seems to evict hotter keys than this one has, it really does.
         let shares = self.node.shares();
         let yields = coldness.is_some_and(|coldness| shares.evicts_warmer_than(coldness));
         let members = shard.membership().members().iter();
@@ -232,15 +242,15 @@ impl Memory {
         }
     }
 
-    /// What the snapshots and moves of all shards here retain.
+    /// The memory that the snapshots and slot migrations of all local shards retain.
     fn retained(&self, keyspace: &ShardState) -> usize {
         let all = self.node.retained_bytes();
         let own = keyspace.retained_bytes() + keyspace.staging.decoded_bytes();
         own + all.saturating_sub(self.retained_bytes)
     }
 
-    /// Whether `writes` may reach the hard limit only because of the memory that snapshots retain, or the limit on resident memory
-    /// only because of data that is freed already.
+    /// Whether `writes` should wait for memory that is about to become free. That is the case if they may reach the hard limit only
+    /// because of data that snapshots retain, or the limit on resident memory only because freed data still counts as resident.
     fn awaits_freeing(&self, shard: &Shard, keyspace: &ShardState, writes: &[Request]) -> bool {
         let retained = self.retained(keyspace);
         let Some(limits) = self
@@ -255,7 +265,7 @@ impl Memory {
             .map(|commands| commands.growth_bytes(keyspace) + commands.size_bytes());
         let growth = growth.fold(shard.in_flight_bytes(), usize::saturating_add);
         let used = growth.saturating_add(keyspace.live_bytes() + self.elsewhere());
-        // The margin is for growth that is not predicted, and for that of entries in flight.
+        // The margin allows for growth that the prediction misses, and for the growth caused by the entries in flight.
         let margin = limits.hard_bytes.saturating_sub(limits.soft_bytes) / 2;
         let is_retained =
             retained > 0 && used.min(limits.soft_bytes) + retained > limits.hard_bytes - margin;
@@ -299,10 +309,10 @@ impl Memory {
             self.retained(keyspace),
             self.demand(shard, keyspace, writes, true),
         );
-        let room = tiered.room(&self.node, keyspace, retained);
-        let (budget, is_burst) = room.budget(keyspace, &demand);
+        let space = tiered.space(&self.node, keyspace, retained);
+        let (budget, is_burst) = space.budget(keyspace, &demand);
         let is_held = retained > 0 || shard.in_flight_bytes() > 0;
-        let is_short = room.will_grow(&demand, is_held, self.has_shrunk())
+        let is_short = space.will_grow(&demand, is_held, self.has_shrunk())
             || self.lags(keyspace, Stage::Propose);
         let grows = |it: &Request| it.commands.priority(keyspace) == Priority::Data;
         (budget, is_burst, is_short && writes.iter().any(grows))
@@ -322,27 +332,28 @@ impl Memory {
             .is_some_and(|it| it.lags(&self.node, keyspace, self.held(keyspace), stage))
     }
 
-    /// While values cannot spill here, takes out the writes that would keep more of them in memory than fits, such as `HDEL`.
+    /// If this node's disk is too full to take more values, removes and returns the writes that would load more cold data than fits in
+    /// memory, as `HDEL` on a cold hash may. Returns `None` if the disk is not full.
     #[inline]
     pub(super) fn take_unspillable(
         &mut self,
         shard: &Shard,
         writes: &mut Vec<Request>,
-        outside: &mut impl Outside,
+        env: &mut impl Environment,
     ) -> Option<Vec<Request>> {
         let tiered = self.tiered.as_ref()?;
         let before = self.thawing.0 * usize::from(!is_done(shard, self.thawing.1));
         let mut thawing = before;
-        let refused = outside.read_keyspace(|state| {
-            let room = tiered.thaw_room(state, self.held(state))?;
+        let refused = env.read_keyspace(|state| {
+            let space = tiered.thaw_space(state, self.held(state))?;
             let is_too_much = |request: &mut Request| {
                 let mut bytes = 0;
                 request.commands.for_each_write(|command, db, args| {
                     bytes += cold::thawed_bytes(command, args, state, db);
                 });
-                // The command itself will meet it.
+                // Discard any damage that the estimate found on disk. The command will report it when it runs.
                 take_damage();
-                let is_refused = bytes > room.saturating_sub(thawing)
+                let is_refused = bytes > space.saturating_sub(thawing)
                     && request.commands.priority(state) != Priority::Recovery;
                 thawing += bytes * usize::from(!is_refused);
                 is_refused
@@ -355,32 +366,33 @@ impl Memory {
         refused
     }
 
-    /// Decides whether committed entries wait until values have spilled. No job may have the keyspace.
+    /// Decides whether committed entries wait until values have spilled. No job may be using the keyspace.
     #[inline]
-    pub(super) fn check_spilling(&mut self, shard: &Shard, outside: &mut impl Outside) -> bool {
+    pub(super) fn check_spilling(&mut self, shard: &Shard, env: &mut impl Environment) -> bool {
         self.holds_apply = self.tiered.is_some() && {
             let stage = if shard.is_leader() {
                 Stage::Lead
             } else {
                 Stage::Follow
             };
-            outside.read_keyspace(|keyspace| self.lags(keyspace, stage))
+            env.read_keyspace(|keyspace| self.lags(keyspace, stage))
         };
         self.holds_apply
     }
 
-    /// Whether writes wait in a shard with tiering, which can take longer than a forwarding node waits in silence.
+    /// Whether the shard has tiering and its writes are waiting for memory. That wait can outlast the timeout of a forwarding node.
     pub(super) fn is_throttled(&self) -> bool {
         self.holds_apply || self.tiered.is_some() && self.waits_since.is_some()
     }
 
-    /// Learns which nodes of the shard have tiering.
+    /// Refreshes which nodes of the shard have tiering.
     pub(super) fn find_tiers(&mut self, config: &TurnConfig, shard: Option<&Shard>, now: Duration) {
         self.tiered = Tiered::new(&self.node, config, shard, self.tiered.as_ref(), now);
         self.holds_apply &= shard.is_some();
     }
 
-    /// Reports the shard's tiers to the node. Returns whether they have changed, which spilling does without an entry.
+    /// Reports the shard's sizes in memory and on disk to the node. Returns whether they have changed. Spilling changes them even when
+    /// no entry is applied.
     fn publish_sizes(&mut self, shard: Option<&Shard>, keyspace: &ShardState) -> bool {
         let sizes = shard.filter(|_| self.tiered.is_some()).map(|shard| {
             let mut sizes = Sizes::of(keyspace);
@@ -435,87 +447,113 @@ impl Memory {
         let grows = demand.shards > 1 && demand.predicted > share.max(SMALL_BYTES);
         (budget, grows || demand.has_large_replies)
     }
-}
 
-/// Whether an entry that this replica proposed is applied, or no longer its concern.
-fn is_done(shard: &Shard, (term, index): EntryId) -> bool {
-    !shard.is_leader() || term != shard.term() || index <= shard.applied()
-}
-
-impl Turn {
-    /// Joins the accounting of the node's other shards. To be called before the first turn.
-    pub fn share_memory(&mut self, node: Arc<NodeMemory>) {
-        self.memory = Memory::new(node, self.config.shard);
-        (self.memory).find_tiers(&self.config, None, Duration::ZERO);
+    #[inline]
+    pub(super) fn node(&self) -> &NodeMemory {
+        &self.node
     }
 
-    /// The cluster has this many shards now.
-    pub(super) fn note_shards(&mut self, shards: u32) {
-        self.memory.node.set_shards(shards as usize);
-        self.routes.set_removed(self.config.shard.0 >= shards);
+    #[inline]
+    pub(super) fn spare(&self) -> &Spare {
+        &self.node.spare
     }
 
-    /// The limit that applies without `maxmemory`; `None` without a replica, or while no node has reported its memory.
-    pub fn memory_guard_bytes(&self) -> Option<usize> {
-        let capacity = self.memory.capacity?;
-        let capacity = match self.memory.tiered {
-            Some(_) => capacity.unreplicated(),
-            None => capacity,
+    /// [`Keyspace::data_bytes`] as of the last tick.
+    pub(super) fn data_bytes(&self) -> usize {
+        self.data_bytes
+    }
+
+    /// Whether committed entries wait until values have spilled.
+    #[inline]
+    pub(super) fn holds_apply(&self) -> bool {
+        self.holds_apply
+    }
+
+    /// Whether writes wait to begin a burst, or for memory that is being freed.
+    pub(super) fn holds_writes(&self) -> bool {
+        self.waits_since.is_some()
+    }
+
+    /// Ends the wait for memory. Call it when the request queue is empty.
+    #[inline]
+    pub(super) fn end_wait(&mut self) {
+        self.waits_since = None;
+    }
+
+    /// The limit on data that applies without `maxmemory`, derived from the memory of the shard's nodes. `None` without a replica, or while
+    /// no node has reported its memory.
+    pub(super) fn guard_bytes(&self) -> Option<usize> {
+        let capacity = match self.tiered {
+            Some(_) => self.capacity?.unreplicated(),
+            None => self.capacity?,
         };
         Limits::new(0, Some(capacity)).map(|limits| limits.soft_bytes)
     }
 
-    /// Whether the shard is led here, and refused writes that add data at the last tick.
-    pub fn refuses_for_memory(&self) -> bool {
-        self.memory.refuses
+    /// Whether, at the last tick, this replica led and a memory limit made it refuse writes that add data.
+    pub(super) fn refuses(&self) -> bool {
+        self.refuses
     }
 
-    /// Frees what an abandoned move has cached.
-    fn expire_move_caches(&mut self, outside: &mut impl Outside) {
-        let progress = outside.read_keyspace(ShardState::move_progress);
-        let (before, since) = self.memory.move_progress;
+    /// Frees the caches of an abandoned slot migration, and what snapshots and emptied databases have left behind. No job may be running.
+    pub(super) fn free_unused(&mut self, effects: &mut Effects, env: &mut impl Environment) {
+        let progress = env.read_keyspace(ShardState::move_progress);
+        let (before, since) = self.move_progress;
         if progress != before {
-            self.memory.move_progress = (progress, outside.now().monotonic);
-        } else if progress > 0 && outside.now().monotonic > since + MOVE_IDLE {
-            outside.write_keyspace(ShardState::drop_move_caches);
+            self.move_progress = (progress, env.now().monotonic);
+        } else if progress > 0 && env.now().monotonic > since + MOVE_IDLE {
+            env.write_keyspace(ShardState::drop_move_caches);
+        }
+        if env.read_keyspace(|it| it.has_leftovers()) {
+            effects
+                .discarded
+                .push(env.write_keyspace(|it| it.take_leftovers()));
         }
     }
 
     /// Exchanges measurements with the node, at the end of a turn.
-    pub(super) fn account_memory(&mut self, tick: bool, outside: &mut impl Outside) {
-        if tick && self.worker != Worker::Busy {
-            self.expire_move_caches(outside);
-        }
-        if tick && self.worker != Worker::Busy && outside.read_keyspace(|it| it.has_leftovers()) {
-            self.effects
-                .discarded
-                .push(outside.write_keyspace(|it| it.take_leftovers()));
-        }
-        let (memory, shard) = (&mut self.memory, self.shard.as_ref());
-        if tick || memory.capacity.is_none() {
+    pub(super) fn account(
+        &mut self,
+        tick: bool,
+        shard: Option<&Shard>,
+        env: &mut impl Environment,
+    ) {
+        if tick || self.capacity.is_none() {
             let members = shard.map_or(&[][..], |shard| shard.membership().members());
-            memory.capacity = memory
-                .node
-                .capacity(members.iter().map(|member| member.node), self.config.format);
+            self.capacity = self.node.capacity(members.iter().map(|it| it.node));
         }
         if tick {
-            memory.data_bytes = outside.read_keyspace(|it| it.data_bytes());
+            self.data_bytes = env.read_keyspace(|it| it.data_bytes());
             if shard.is_some_and(|shard| shard.applied() > 0) {
-                (memory.node).set_maxmemory(outside.read_keyspace(|it| it.eviction().limit_bytes));
+                (self.node).set_maxmemory(env.read_keyspace(|it| it.eviction().limit_bytes));
             }
         }
         let is_done = |entry| shard.is_none_or(|shard| is_done(shard, entry));
-        if is_done(memory.eviction) {
-            memory.eviction_bytes = 0;
+        if is_done(self.eviction) {
+            self.eviction_bytes = 0;
         }
+        self.publish(tick, shard, env);
+        if tick {
+            self.update_limits(shard, env);
+        }
+        // If the burst's writes were refused, its entry was never proposed, so an idle shard also ends the burst.
+        let is_over = |entry: &mut EntryId| is_done(*entry) || shard.is_some_and(Shard::is_idle);
+        if self.burst.take_if(is_over).is_some() {
+            self.node.end_burst();
+        }
+    }
+
+    /// Reports the shard's sizes to the node: at a tick, and after a change if other shards depend on them.
+    #[inline]
+    fn publish(&mut self, tick: bool, shard: Option<&Shard>, env: &mut impl Environment) {
         let applied = shard.map_or(0, Shard::applied);
-        let mut has_changed = applied != memory.published.1 || memory.eviction_bytes > 0;
-        if tick || memory.tiered.is_some() {
-            has_changed |= outside.read_keyspace(|state| memory.publish_sizes(shard, state));
+        let mut has_changed = applied != self.published.1 || self.eviction_bytes > 0;
+        if tick || self.tiered.is_some() {
+            has_changed |= env.read_keyspace(|state| self.publish_sizes(shard, state));
         }
-        if tick || (has_changed && memory.node.shards() > 1) {
-            let now = tick.then(|| outside.now().wall);
-            let (used, retained) = outside.read_keyspace(|state| {
+        if tick || (has_changed && self.node.shards() > 1) {
+            let now = tick.then(|| env.now().wall);
+            let (used, retained) = env.read_keyspace(|state| {
                 if let Some(now) = now {
                     state.speculations.expire(now);
                 }
@@ -524,137 +562,140 @@ impl Turn {
                     + state.staging.decoded_bytes();
                 (state.live_bytes(), retained)
             });
-            if retained != memory.retained_bytes {
-                memory
-                    .node
-                    .replace_retained(memory.retained_bytes, retained);
-                memory.retained_bytes = retained;
+            if retained != self.retained_bytes {
+                self.node.replace_retained(self.retained_bytes, retained);
+                self.retained_bytes = retained;
             }
-            let used = used.saturating_sub(memory.eviction_bytes);
-            memory.node.replace_used(memory.published.0, used);
-            memory.published = (used, applied);
-            outside.read_keyspace(|keyspace| {
-                if tick || memory.shares_eviction(keyspace) {
-                    memory.publish_usage(shard, keyspace);
+            let used = used.saturating_sub(self.eviction_bytes);
+            self.node.replace_used(self.published.0, used);
+            self.published = (used, applied);
+            env.read_keyspace(|keyspace| {
+                if tick || self.shares_eviction(keyspace) {
+                    self.publish_usage(shard, keyspace);
                 }
             });
         }
-        if tick {
-            let held = memory.node.used_bytes() + memory.node.retained_bytes();
-            let now = outside.now().monotonic;
-            if held >= memory.recent_peak.0 || now > memory.recent_peak.1 + RESIDENT_LAG {
-                memory.recent_peak = (held, now);
-            }
-            memory.set_target(shard, outside);
-            outside.read_keyspace(|keyspace| {
-                keyspace.share_spare(&memory.node.spare);
-                let limits = match &memory.tiered {
-                    Some(tiered) => tiered.limits_here(keyspace),
-                    None => memory.limits(keyspace),
-                };
-                let free = limits.map_or(usize::MAX, |it| it.free_bytes(held));
-                let idle = limits.map_or(0, |it| {
-                    it.hard_bytes.saturating_sub(memory.node.used_bytes())
-                });
-                keyspace.measure_free_memory(free);
-                keyspace.set_busy_memory(idle.saturating_sub(free));
-                keyspace.indexes.note_measurement(memory.node.shards());
-                memory.refuses = shard.filter(|it| it.is_leader()).is_some_and(|shard| {
-                    keyspace.refuses_under(&memory.plan(shard, keyspace, &[]).0, 0)
-                });
-            });
-        }
-        // The entry does not exist if its writes were refused.
-        let is_over = |entry: &mut EntryId| is_done(*entry) || shard.is_some_and(Shard::is_idle);
-        if memory.burst.take_if(is_over).is_some() {
-            memory.node.end_burst();
-        }
     }
 
-    /// Evicts ahead of `writes` and returns their budget and whether they are a burst; `None` if they have to wait for another burst or for memory.
+    /// At a tick, derives the eviction target and the free memory of the keyspace from the usage of the whole node.
+    fn update_limits(&mut self, shard: Option<&Shard>, env: &mut impl Environment) {
+        let held = self.node.used_bytes() + self.node.retained_bytes();
+        let now = env.now().monotonic;
+        if held >= self.recent_peak.0 || now > self.recent_peak.1 + RESIDENT_LAG {
+            self.recent_peak = (held, now);
+        }
+        self.set_target(shard, env);
+        env.read_keyspace(|keyspace| {
+            keyspace.share_spare(&self.node.spare);
+            let limits = match &self.tiered {
+                Some(tiered) => tiered.limits_here(keyspace),
+                None => self.limits(keyspace),
+            };
+            let free = limits.map_or(usize::MAX, |it| it.free_bytes(held));
+            let idle = limits.map_or(0, |it| it.hard_bytes.saturating_sub(self.node.used_bytes()));
+            keyspace.measure_free_memory(free);
+            keyspace.set_busy_memory(idle.saturating_sub(free));
+            keyspace.indexes.note_measurement(self.node.shards());
+            self.refuses = shard
+                .filter(|it| it.is_leader())
+                .is_some_and(|shard| keyspace.refuses_under(&self.plan(shard, keyspace, &[]).0, 0));
+        });
+    }
+
+    /// Evicts ahead of `writes`, and returns their budget and whether they are a burst. Returns `None` if they must wait for another burst
+    /// or for memory.
     pub(super) fn budget_for(
         &mut self,
         writes: &[Request],
-        clock: &mut TurnClock,
-        outside: &mut impl Outside,
+        shard: &mut Shard,
+        log: &ShardLog,
+        effects: &mut Effects,
+        config: &TurnConfig,
+        cx: &mut Context<'_, impl Environment>,
     ) -> Option<(Budget, bool)> {
-        if self.memory.waits_since.is_none() {
+        if self.waits_since.is_none() {
             let count = |request: &Request| {
                 request.commands.len() + request.commands.size_bytes() / WRITE_BYTES
             };
-            self.memory.writes += writes.iter().map(count).sum::<usize>();
+            self.writes += writes.iter().map(count).sum::<usize>();
         }
-        self.make_room(writes, clock, outside);
-        let (memory, shard) = (&mut self.memory, self.shard.as_ref()?);
-        let (mut budget, is_burst, awaits_freeing) =
-            outside.read_keyspace(|keyspace| memory.plan(shard, keyspace, writes));
-        if is_burst && !awaits_freeing && memory.node.try_begin_burst() {
-            memory.burst = Some((shard.term(), shard.last_index() + 1));
-            (budget, ..) = outside.read_keyspace(|keyspace| memory.plan(shard, keyspace, writes));
+        self.evict(writes, shard, log, effects, config, cx);
+        let (mut budget, is_burst, awaits_freeing) = cx
+            .env
+            .read_keyspace(|keyspace| self.plan(shard, keyspace, writes));
+        if is_burst && !awaits_freeing && self.node.try_begin_burst() {
+            self.burst = Some((shard.term(), shard.last_index() + 1));
+            (budget, ..) = cx
+                .env
+                .read_keyspace(|keyspace| self.plan(shard, keyspace, writes));
         } else if is_burst || awaits_freeing {
-            let now = clock.now(outside).monotonic;
-            // Before a forwarding node would give up, the writes go on with the shard's ordinary share.
-            if now < *memory.waits_since.get_or_insert(now) + self.config.patience / 2 {
+            let now = cx.now().monotonic;
+            // Wait at most half the request timeout, so that forwarding nodes do not time out. Then propose the writes anyway, with the
+            // shard's ordinary share of the free memory as their budget.
+            if now < *self.waits_since.get_or_insert(now) + config.request_timeout / 2 {
                 return None;
             }
         }
-        memory.waits_since = None;
+        self.waits_since = None;
         Some((budget, is_burst))
     }
 
-    /// Proposes evictions if the node is over `maxmemory`. In format 1, also whether the shard is full.
-    pub(super) fn make_room(
+    /// Proposes evictions if the node is over `maxmemory`. In format 1, it also logs whether the shard is full.
+    pub(super) fn evict(
         &mut self,
         writes: &[Request],
-        clock: &mut TurnClock,
-        outside: &mut impl Outside,
+        shard: &mut Shard,
+        log: &ShardLog,
+        effects: &mut Effects,
+        config: &TurnConfig,
+        cx: &mut Context<'_, impl Environment>,
     ) {
-        let memory = &mut self.memory;
-        let Some(shard) = self.shard.as_mut().filter(|shard| shard.is_leader()) else {
-            return;
-        };
-        if !is_done(shard, memory.eviction) {
+        if !shard.is_leader() || !is_done(shard, self.eviction) {
             return;
         }
-        let most = EVICTED + 2 * std::mem::take(&mut memory.writes);
-        let has_budgets = self.config.format.has(Feature::MemoryBudgets);
-        let (excess, is_full) = outside.read_keyspace(|keyspace| {
-            let excess = match &memory.tiered {
-                Some(tiered) => tiered.room(&memory.node, keyspace, 0).excess,
-                None => (memory.excess(keyspace, writes, has_budgets), Measure::Whole),
+        let most = EVICTED + 2 * std::mem::take(&mut self.writes);
+        let has_budgets = config.format.has(Feature::MemoryBudgets);
+        let (excess, is_full) = cx.env.read_keyspace(|keyspace| {
+            let excess = match &self.tiered {
+                Some(tiered) => tiered.space(&self.node, keyspace, 0).excess,
+                None => (self.excess(keyspace, writes, has_budgets), Measure::Whole),
             };
             (excess, keyspace.is_full())
         });
-        if (excess.0 == 0 && !is_full)
-            || !self.log_state.admits(0, Priority::Freeing, shard, outside)
-        {
+        if (excess.0 == 0 && !is_full) || !log.admits(0, Priority::Freeing, shard, cx.env) {
             return;
         }
-        let (now, random) = (clock.now(outside), outside.draw());
+        let (now, random) = (cx.now(), cx.env.draw());
         let relief = match has_budgets && is_full {
             true => Some(Relief::Full(false)),
-            false => {
-                outside.read_keyspace(|it| it.relief(excess, &it.indexes, most, now.wall, random))
-            }
+            false => cx
+                .env
+                .read_keyspace(|it| it.relief(excess, &it.indexes, most, now.wall, random)),
         };
         let Some(relief) = relief.filter(|relief| !has_budgets || *relief != Relief::Full(true))
         else {
             return;
         };
-        memory.eviction_bytes = match &relief {
-            Relief::Evict(keys) if memory.node.shards() > 1 && memory.tiered.is_none() => outside
-                .read_keyspace(|keyspace| {
+        self.eviction_bytes = match &relief {
+            Relief::Evict(keys) if self.node.shards() > 1 && self.tiered.is_none() => {
+                cx.env.read_keyspace(|keyspace| {
                     let freed = keys.iter().filter_map(|(db, key)| {
-                        let indexed = keyspace.indexes.share_bytes(*db, key);
+                        let indexed = keyspace.indexes.share_bytes(keyspace, *db, key);
                         Some(keyspace.entry(*db, key)?.memory_bytes() + indexed)
                     });
                     freed.sum()
-                }),
+                })
+            }
             _ => 0,
         };
-        shard.propose_own(now, random, &commands(relief), &mut self.effects);
-        memory.eviction = (shard.term(), shard.last_index());
+        shard.propose_own(now, random, &commands(relief), effects);
+        self.eviction = (shard.term(), shard.last_index());
     }
+}
+
+/// Whether an entry that this replica proposed is applied, or the replica no longer leads in that term.
+fn is_done(shard: &Shard, (term, index): EntryId) -> bool {
+    !shard.is_leader() || term != shard.term() || index <= shard.applied()
 }
 
 fn commands(relief: Relief) -> Commands {

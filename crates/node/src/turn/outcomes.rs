@@ -1,4 +1,6 @@
-//! A replica's answers to [inquiries](Inquiry) about forwarded writes. None of this is replicated state. See ADR 18.
+//! Lets a replica answer [inquiries](Inquiry): questions from a forwarding node about a write whose response may have been lost. For
+//! that, the replica keeps the write's replies until the node *confirms* that it no longer needs them. None of this is replicated state.
+//! See ADR 18.
 //!
 //! Invariant: a write is reported as having no effect only if it is in no committed entry, and never will be.
 
@@ -7,10 +9,10 @@ use std::time::Duration;
 
 use base::spare::Spare;
 use base::{NodeId, varint};
-use commands::Reply;
+use engine::Reply;
 use shard::{Origin, Refusal};
 
-use super::{Outputs, Turn};
+use super::memory::Memory;
 use crate::wire::{Inquiry, outcome};
 
 /// The limit of the kept replies of a shard, on a node with ample memory.
@@ -18,7 +20,8 @@ const KEPT_BYTES: usize = 64 << 20;
 /// The memory of a kept outcome without its replies.
 const OVERHEAD_BYTES: usize = 96;
 
-/// The node and the high bits of an id. The ids of a process count up from a random number.
+/// Identifies one run of a forwarding node, by the node and the high bits of its request ids. Each run counts its ids up from a random
+/// number, so the high bits differ after a restart.
 type Process = (NodeId, u64);
 const COUNT_BITS: u32 = 32;
 
@@ -26,7 +29,7 @@ fn process_of(origin: Origin) -> Process {
     (origin.node, origin.id >> COUNT_BITS)
 }
 
-/// For each process, all ids up to one.
+/// A set of requests, stored as the highest id for each process. It also contains all lower ids of that process.
 #[derive(Default)]
 struct Watermarks(BTreeMap<Process, u64>);
 
@@ -47,25 +50,54 @@ impl Watermarks {
 struct Kept {
     id: u64,
     bytes: Vec<u8>,
-    /// The time of the first tick that has seen them.
+    /// The time of the first tick after the replies were stored.
     since: Option<Duration>,
 }
 
 /// The replies that nodes without a replica have not confirmed yet.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// Ascending by id. They nearly always arrive in that order, and are confirmed in it.
+    /// Ascending by id. Replies nearly always arrive and are confirmed in that order.
     kept: BTreeMap<Process, VecDeque<Kept>>,
     bytes: usize,
-    /// Their replies may have been dropped unconfirmed.
+    /// The requests whose replies may have been dropped unconfirmed.
     dropped: Watermarks,
-    /// Their outcome is final, so they are refused if they still arrive.
+    /// The requests for which an inquiry got a final answer. If such a request arrives late, it is refused, so that the answer stays
+    /// true.
     fenced: Watermarks,
-    /// Those of this turn.
-    pub(super) questions: Vec<(Origin, Inquiry)>,
+    /// The inquiries that arrived in this turn.
+    questions: Vec<(Origin, Inquiry)>,
 }
 
 impl Outcomes {
+    /// Queues a question for the end of the turn.
+    pub(super) fn ask(&mut self, origin: Origin, question: Inquiry) {
+        self.questions.push((origin, question));
+    }
+
+    #[inline]
+    pub(super) fn has_questions(&self) -> bool {
+        !self.questions.is_empty()
+    }
+
+    pub(super) fn take_questions(&mut self) -> Vec<(Origin, Inquiry)> {
+        std::mem::take(&mut self.questions)
+    }
+
+    /// Keeps the replies to the request `origin` if memory allows. Also drops the kept replies to its sender's requests with ids below
+    /// `confirmed`.
+    pub(super) fn keep_replies(
+        &mut self,
+        origin: Origin,
+        confirmed: u64,
+        replies: &[Reply<'_>],
+        trace: &[u8],
+        memory: &Memory,
+    ) {
+        let limits = (memory.buffer_bytes(KEPT_BYTES), memory.spare());
+        self.keep(origin, confirmed, (replies, trace), limits);
+    }
+
     fn keep(
         &mut self,
         origin: Origin,
@@ -81,7 +113,7 @@ impl Outcomes {
             Some(last) if last.id >= origin.id => kept.partition_point(|it| it.id < origin.id),
             _ => kept.len(),
         };
-        // A blocking command has an outcome for each attempt.
+        // A blocking command may run several times under one id. Keep only the replies of its latest attempt.
         if let Some(earlier) = kept.get(at).filter(|it| it.id == origin.id) {
             self.bytes -= OVERHEAD_BYTES + earlier.bytes.len();
             kept.remove(at);
@@ -104,7 +136,7 @@ impl Outcomes {
         );
     }
 
-    /// Drops the replies that were kept for that long.
+    /// Drops the replies that are older than `ttl`.
     pub(super) fn expire(&mut self, now: Duration, ttl: Duration) {
         self.kept.retain(|&(node, _), kept| {
             kept.retain_mut(|it| {
@@ -129,8 +161,9 @@ impl Outcomes {
         self.fenced.covers(origin)
     }
 
-    /// Fences a request, and returns its encoded outcome. `has_seen_all`: this replica has applied each entry that can hold it.
-    fn conclude(&mut self, origin: Origin, has_seen_all: bool) -> Vec<u8> {
+    /// Returns the encoded final outcome of a request, and adds the request to `fenced`. `has_seen_all` means that this replica has
+    /// itself applied every entry that could contain the request, and skipped none by loading a snapshot.
+    pub(super) fn conclude(&mut self, origin: Origin, has_seen_all: bool) -> Vec<u8> {
         self.fenced.raise(origin);
         let refusal = match self.get(origin) {
             _ if !has_seen_all => Refusal::Uncertain,
@@ -142,77 +175,6 @@ impl Outcomes {
         varint::put_bytes(&mut bytes, &[]);
         outcome::encode(&Err(refusal), &mut bytes);
         bytes
-    }
-}
-
-impl Turn {
-    pub(super) fn keep_replies(
-        &mut self,
-        origin: Origin,
-        confirmed: u64,
-        replies: &[Reply<'_>],
-        trace: &[u8],
-    ) {
-        self.outcomes.keep(
-            origin,
-            confirmed,
-            (replies, trace),
-            (
-                self.memory.buffer_bytes(KEPT_BYTES),
-                &self.memory.node.spare,
-            ),
-        );
-    }
-
-    /// A leader answers once it has applied all that earlier leaders can have committed. Unanswered questions are repeated.
-    pub(super) fn answer_inquiries(&mut self, now: Duration, out: &mut Outputs) {
-        let questions = std::mem::take(&mut self.outcomes.questions);
-        let Some(shard) = self.shard.as_ref().filter(|it| !it.is_quarantined()) else {
-            return;
-        };
-        let (pending, term, index) = (self.guests.origins(), shard.term(), shard.applied());
-        let leads = shard.is_leader();
-        let (is_current, is_applying, skipped) = (
-            shard.applied_term() == term,
-            shard.is_applying(),
-            shard.skipped(),
-        );
-        for (origin, question) in questions {
-            let Inquiry::Question {
-                last_term,
-                after_term,
-                after_index,
-                final_at,
-            } = question
-            else {
-                continue;
-            };
-            if !leads && index < final_at {
-                continue;
-            }
-            // The message that it has begun to wait may be lost.
-            if let Some(ticket) = self.waits.ticket_of(origin.node, origin.id) {
-                self.lose_wait(ticket, out);
-            }
-            let answer = if pending.contains(&origin) || is_applying && !is_current {
-                Inquiry::Pending
-            } else if is_current && last_term <= term || final_at <= index {
-                let outcome = self
-                    .outcomes
-                    .conclude(origin, skipped.0 <= after_term && skipped.1 <= after_index);
-                Inquiry::Final { index, outcome }
-            } else {
-                continue;
-            };
-            match origin.node == self.config.node {
-                true => self
-                    .routes
-                    .take_answer(origin.id, answer, now, &mut out.responses),
-                false => out
-                    .outbox
-                    .put_inquiry(origin.node, self.config.shard, origin.id, &answer),
-            }
-        }
     }
 }
 

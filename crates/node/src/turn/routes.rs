@@ -1,24 +1,24 @@
-//! The way of requests to a leader on another node.
+//! Forwards requests to a leader on another node.
 //!
-//! A request is either *waiting* for a leader to become known, or *outstanding* at the node that was
-//! thought to lead. Rules:
-//! - What writes is sent a second time only where it is certain that the first was not taken: the node
-//!   said so, or the payload never left, or the log says so.
-//! - If this node has a replica, its log tells what became of a write whose leader was deposed: see `learning`.
+//! A request is either *waiting* for a leader to become known, or *outstanding* at the presumed leader. Rules:
+//! - A write is sent again only if the first attempt certainly had no effect: the receiver refused it, the message was never sent, or the
+//!   log shows so.
+//! - If this node has a replica, its log shows the outcome of a write whose leader was deposed: see `learning`.
 //! - Otherwise, or if the leader stays, the leader is asked: see `inquiries`.
-//! - If neither shows the outcome in time, it is uncertain.
-//! - What only reads is sent again as often as need be. While its leader answers other requests, it does not time out for [`Commands::OUTAGE`].
-//! - A leader that is kept busy for long says so; then neither of these is in a hurry.
-//! - Once its patience is over a request that is certainly not taken is refused as unreachable.
-//! - A request that has waited for a heartbeat interval is dropped if its client has hung up: that client may have timed out
-//!   and retried. A younger one is still sent, so that a client can send and close on a healthy cluster.
-//! - A command that waits for a key is *parked* once the leader has said so: nothing is taken for it there unless this
-//!   node accepts a call, which makes it outstanding again. With another leader, or if the connection is lost, it asks
-//!   anew, as long as its session waits. Then it says that it has waited, so nothing is taken for it before a call there
-//!   either, and it can be sent as often as need be.
-//! - Without a leader known, one request is sent to one of the nodes that have replicas, as a probe; the
-//!   others wait for what comes of it. A request is passed on a few times at once, then at the next tick:
-//!   so two nodes that think of each other as leader do not keep each other busy.
+//! - If neither shows the outcome in time, the write fails as uncertain.
+//! - A read is sent again as often as needed. As long as its leader answers other requests, its deadline is extended, for up to
+//!   [`Commands::OUTAGE`] in all.
+//! - A leader that is busy for long sends keep-alives, which extend the timeouts of reads and writes.
+//! - A request that no leader has accepted within the request timeout is refused as unreachable.
+//! - A request that has waited for a heartbeat interval is dropped if its client has disconnected: that client may have timed out and
+//!   retried. A younger one is still sent, so that a client can send and close on a healthy cluster.
+//! - A blocking command is *parked* once the leader reports that it is queued. When data arrives, the leader sends a *wake-up*, and pops
+//!   nothing until this node accepts it, which makes the command outstanding again. After a change of leader or a lost connection, a
+//!   parked command is sent again, marked as having waited. The new leader then also needs an accepted wake-up before it pops, so such a
+//!   command can safely be sent any number of times.
+//! - If no leader is known, one request goes as a *probe* to a node that has a replica, and the others wait for its result.
+//! - A request follows at most `HOPS` redirects between two ticks. So it does not bounce rapidly between two nodes that each take the
+//!   other for the leader.
 
 mod inquiries;
 mod learning;
@@ -32,19 +32,19 @@ use std::time::Duration;
 
 use base::spare::Spare;
 use base::{Feature, Format, NodeId, ShardId};
-use commands::{Reply, ScriptObserver};
-use shard::{Commands, Confirmation, Refusal, Request, Response, Ticket};
+use engine::{Reply, ScriptObserver};
+use shard::{Commands, Confirmation, Refusal, Request, Response, Shard, Ticket};
 
 use self::inquiries::Asking;
-pub(super) use self::parked::Leaving;
+pub(super) use self::parked::CancelStatus;
 use self::scripts::RemoteScripts;
 use crate::turn::TurnConfig;
-use crate::turn::guests::is_guest;
+use crate::turn::remote_requests::is_remote;
 use crate::wire::{Kind, Outbox, Outcome, Piece, Pieces};
 
-/// So often a request is passed on between two ticks.
+/// How often a request may be sent between two ticks.
 const HOPS: u8 = 3;
-/// The limit of [`Routes::unapplied`]. Beyond it, a client gets invalidations for its own writes.
+/// The most writes in [`Routes::unapplied`]. If one is dropped, its client gets an invalidation for its own write despite `NOLOOP`.
 const UNAPPLIED_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -52,53 +52,56 @@ pub(super) struct Routes {
     shard: ShardId,
     node: NodeId,
     /// The format that all nodes can read.
-    pub(super) format: Format,
-    patience: Duration,
+    format: Format,
+    request_timeout: Duration,
     heartbeat: Duration,
-    /// What writes is given up as uncertain after so long without an answer: more than a leader takes to
-    /// find out that it no longer leads, and to say so.
-    pub(super) silence: Duration,
-    /// What reads is sent again after so long.
+    /// An unanswered write fails as uncertain after this time. It exceeds the time that a deposed leader needs to notice and report that.
+    silence: Duration,
+    /// An unanswered read is sent again after this time.
     read_silence: Duration,
     waiting: VecDeque<Waiting>,
     outstanding: BTreeMap<u64, Outstanding>,
-    /// Answered writes that the replica here has yet to apply and to mark as their client's: see [`Commands::only_marks`].
+    /// Forwarded writes that the leader has answered, but the local replica has not applied yet. They are kept so that their events can
+    /// be marked with the client's id, for `CLIENT TRACKING NOLOOP`: see [`Commands::only_marks`].
     unapplied: BTreeMap<u64, Commands>,
     parked: BTreeMap<u64, Outstanding>,
-    /// The ids of those, by ticket.
+    /// The ids of the parked commands, by ticket.
     parked_ids: BTreeMap<u64, u64>,
-    /// The ids of those who are parked and may have something all the same.
-    hopeful: BTreeSet<u64>,
-    /// Counts requests as they come.
+    /// The ids of the parked commands for which the leader has not yet ruled out that there is data.
+    undecided: BTreeSet<u64>,
+    /// The number of requests added so far, which gives their arrival order.
     added: u64,
-    /// What the commands of all take.
+    /// The total size of the waiting, outstanding and parked commands.
     bytes: usize,
     next_id: Option<u64>,
-    /// The node that is thought to lead; another than this one.
+    /// The presumed leader, unless it is this node.
     leader: Option<NodeId>,
-    /// The nodes that may know who leads; others than this one.
+    /// The leader and the term of the replica here at the last [`Routes::follow`].
+    followed: Option<(Option<NodeId>, u64)>,
+    /// The other nodes that have replicas, and so may know the leader.
     placed: Vec<NodeId>,
-    /// Which of them is asked next, and how many may still be before the next tick.
+    /// The index in `placed` of the last probe's target.
     guess: usize,
     guesses_left: usize,
     probe: Option<u64>,
-    /// See [`Routes::note_answer`].
+    /// The sender and the time of the last response to a forwarded request.
     last_answer: Option<(NodeId, Duration)>,
-    /// The lowest id whose replies have arrived since the last tick, whole or in part, and their sender.
+    /// Of the requests whose replies have arrived since the last tick, whole or in part: the lowest id, and the node that replied.
     first_served: Option<(u64, NodeId)>,
-    /// Something has changed that lets those that wait hope.
+    /// Whether an event may have made it possible to send waiting requests.
     is_due: bool,
     /// The term of the last entry that the replica here has applied.
     applied_term: u64,
     applied: u64,
-    /// See [`Order::Progress`](crate::Order::Progress).
-    pub(super) reported: Option<(u64, u64)>,
-    /// There was a tick, or the leader has changed.
+    /// The term and the commit index of the shard's leader, according to gossip.
+    reported: Option<(u64, u64)>,
+    /// Whether to check for writes that need an inquiry. Set at a tick, and when the leader changes.
     is_inquiry_due: bool,
-    /// Until when those have patience that the replica here has taken and may lose.
+    /// By ticket, the deadlines of the requests that were handed to the local replica. They apply again if it loses leadership and
+    /// returns them.
     taken_here: BTreeMap<u64, Duration>,
     /// A resize has removed the shard.
-    pub(super) is_removed: bool,
+    is_removed: bool,
     scripts: RemoteScripts,
 }
 
@@ -106,12 +109,12 @@ pub(super) struct Routes {
 struct Waiting {
     request: Request,
     until: Duration,
-    /// From then on it is dropped if its client has hung up.
+    /// From this time on, the request is dropped if its client has disconnected.
     droppable_at: Duration,
     hops: u8,
-    /// The leader that was asked last leads in a later term than this one, up to which it might have taken the request.
+    /// The `last_term` with which the request was last sent, if the leader refused it because its own term is later.
     refused_term: Option<u64>,
-    /// Counts them as they came.
+    /// The position in arrival order.
     number: u64,
 }
 
@@ -120,29 +123,31 @@ struct Outstanding {
     waiting: Waiting,
     to: NodeId,
     sent: Duration,
-    /// Whether something may be written for it there: then it is sent again only if it is certain that nothing was.
+    /// Whether the receiver may execute a write for this request. If so, the request is sent again only if it certainly had no effect.
     may_write: bool,
-    /// In a later term nobody takes what it writes. None if its outcome cannot be learnt.
+    /// The last term in which a leader may accept the write. `None` if neither the local log nor an inquiry can reveal the write's
+    /// outcome.
     last_term: Option<u64>,
     asking: Asking,
-    /// Whether the replica here has begun to apply it.
+    /// Whether the local replica has begun to apply the write.
     is_begun_here: Cell<bool>,
-    /// What came of it, as the log here tells.
+    /// The replies that the local replica computed when it applied the write.
     learnt: Option<Vec<Reply<'static>>>,
-    /// The trace of its audited scripts, from the log or an inquiry; `None` once the leader's own report has arrived.
+    /// The record of the commands that the request's scripts called, as learnt from the local log or an inquiry. It is used if the
+    /// leader's own report does not arrive, and is `None` once that report has arrived.
     trace: Option<Vec<u8>>,
-    /// The connection was lost meanwhile: no answer will come over it.
+    /// The connection was lost, so no response will arrive over it.
     is_cut_off: bool,
-    /// [`WaitNews::Withdrawn`](crate::wire::WaitNews::Withdrawn) was sent.
+    /// The leader was asked to cancel this blocking command (`WaitUpdate::Withdrawn`), because its client has disconnected.
     is_withdrawn: bool,
-    /// The pieces of its answer that have come.
+    /// The pieces of the response that have arrived.
     pieces: Pieces,
-    /// Whether `learnt` can stand for them, once that was looked at.
+    /// Whether `learnt` has no error replies, so that it can serve as the response instead of `pieces`. `None` until that is checked.
     is_learnt_whole: Option<bool>,
 }
 
 impl Outstanding {
-    /// Its answer is still to come.
+    /// Restarts the response timeout, and moves the deadline to at least `time` from now.
     fn extend(&mut self, now: Duration, time: Duration) {
         (self.sent, self.waiting.until) = (now, self.waiting.until.max(now + time));
     }
@@ -154,20 +159,21 @@ impl Routes {
             shard: config.shard,
             node: config.node,
             format: config.format,
-            patience: config.patience,
+            request_timeout: config.request_timeout,
             heartbeat: config.heartbeat,
-            silence: config.patience + 3 * config.election,
+            silence: config.request_timeout + 3 * config.election,
             read_silence: 2 * config.election,
             waiting: VecDeque::new(),
             outstanding: BTreeMap::new(),
             unapplied: BTreeMap::new(),
             parked: BTreeMap::new(),
             parked_ids: BTreeMap::new(),
-            hopeful: BTreeSet::new(),
+            undecided: BTreeSet::new(),
             added: 0,
             bytes: 0,
             next_id: None,
             leader: None,
+            followed: None,
             placed: Vec::new(),
             guess: 0,
             guesses_left: 0,
@@ -185,9 +191,32 @@ impl Routes {
         }
     }
 
-    /// The node that is thought to lead, if it is another than this one.
+    /// The presumed leader, unless it is this node.
     pub(super) fn leader(&self) -> Option<NodeId> {
         self.leader
+    }
+
+    pub(super) fn set_format(&mut self, format: Format) {
+        self.format = format;
+    }
+
+    /// How long a node waits for the answer to a forwarded write.
+    pub(super) fn write_timeout(&self) -> Duration {
+        self.silence
+    }
+
+    /// The term and commit index that a replica has last reported.
+    pub(super) fn reported(&self) -> Option<(u64, u64)> {
+        self.reported
+    }
+
+    pub(super) fn note_progress(&mut self, term: u64, commit: u64) {
+        self.reported = Some((term, commit));
+    }
+
+    /// Whether a resize has removed the shard.
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed
     }
 
     /// The other nodes that have replicas.
@@ -195,7 +224,7 @@ impl Routes {
         &self.placed
     }
 
-    /// The script observer of an outstanding request.
+    /// The callback that tells the client's connection what the scripts of an outstanding request have read and called.
     pub(super) fn observer_of(&self, id: u64) -> Option<&ScriptObserver> {
         let request = &self.outstanding.get(&id)?.waiting.request;
         request.commands.caller().scripts.as_ref()
@@ -206,17 +235,17 @@ impl Routes {
         !self.waiting.is_empty()
     }
 
-    /// Whether there is something to send, perhaps.
+    /// Whether [`Routes::send`] may have requests to send.
     pub(super) fn is_due(&self) -> bool {
         self.is_due && !self.waiting.is_empty()
     }
 
-    /// What the commands of all take that wait, for a leader or for its answer.
+    /// The total size of the commands that wait for a leader or for its response.
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes a request of a session here, unless those that are here take more than `limit_bytes`.
+    /// Queues a local request, or refuses it if the queued requests exceed `limit_bytes`.
     pub(super) fn add(
         &mut self,
         request: Request,
@@ -228,14 +257,14 @@ impl Routes {
             responses.push(refused(request, Refusal::Busy));
             return;
         }
-        let until = now + self.patience;
+        let until = now + self.request_timeout;
         self.wait(request, until, now + self.heartbeat);
     }
 
-    /// Takes a request back that the replica here took and then certainly lost.
+    /// Queues a request again that the local replica accepted, but that certainly had no effect.
     pub(super) fn take_back(&mut self, request: Request, now: Duration) {
         let known = self.taken_here.remove(&request.ticket.0);
-        self.wait(request, known.unwrap_or(now + self.patience), now);
+        self.wait(request, known.unwrap_or(now + self.request_timeout), now);
     }
 
     fn wait(&mut self, request: Request, until: Duration, droppable_at: Duration) {
@@ -252,7 +281,7 @@ impl Routes {
         });
     }
 
-    /// Refuses the waiting requests of clients that have hung up. Call it before any are sent or proposed.
+    /// Refuses the waiting requests of clients that have disconnected. Call it before any are sent or proposed.
     pub(super) fn drop_abandoned(&mut self, now: Duration, responses: &mut Vec<Response>) {
         let is_abandoned = |waiting: &Waiting| {
             waiting.droppable_at <= now && waiting.request.commands.is_abandoned()
@@ -272,7 +301,7 @@ impl Routes {
         }
     }
 
-    /// No leader will come for a removed shard. Writes that were sent still wait for their outcome.
+    /// Refuses all waiting requests if the shard is removed. Writes that were sent still wait for their outcome.
     pub(super) fn refuse_if_removed(&mut self, responses: &mut Vec<Response>) {
         if self.is_removed {
             self.unpark(|_| true);
@@ -293,7 +322,7 @@ impl Routes {
         }
     }
 
-    /// The replica here leads: it gets all that waits.
+    /// Hands all waiting requests to the local replica, which has become the leader.
     pub(super) fn give_to_replica(&mut self, requests: &mut Vec<Request>) {
         for Waiting { request, until, .. } in self.waiting.drain(..) {
             self.bytes -= request.commands.size_bytes();
@@ -302,24 +331,23 @@ impl Routes {
         }
     }
 
-    /// The replica here has made an entry for a request that only reads. Should that get lost, the patience that the
-    /// request then has left counts from now.
-    pub(super) fn lend(&mut self, ticket: Ticket, now: Duration) {
-        if !is_guest(ticket) {
-            let until = now + self.patience;
+    /// Notes that the local replica has proposed an entry for a read. If the entry is lost, the read's timeout counts from now.
+    pub(super) fn note_proposed_read(&mut self, ticket: Ticket, now: Duration) {
+        if !is_remote(ticket) {
+            let until = now + self.request_timeout;
             self.taken_here.entry(ticket.0).or_insert(until);
         }
     }
 
-    /// The replica here has answered a session.
+    /// Forgets the deadline of a request that the local replica has answered.
     pub(super) fn answered_here(&mut self, ticket: Ticket) {
         if !self.taken_here.is_empty() {
             self.taken_here.remove(&ticket.0);
         }
     }
 
-    /// News of the leader: that node, or none is known.
-    pub(super) fn believe(&mut self, leader: Option<NodeId>) {
+    /// Sets the presumed leader; `None` if it is unknown.
+    pub(super) fn set_leader(&mut self, leader: Option<NodeId>) {
         if leader.is_some() && !self.parked.is_empty() {
             self.unpark(|to| Some(to) != leader);
         }
@@ -334,24 +362,41 @@ impl Routes {
         }
     }
 
-    /// Takes back the reads that were sent to other nodes than the leader. A former leader may be stalled.
-    pub(super) fn recall_reads(&mut self, leader: NodeId) {
-        let left_behind = |_: &u64, it: &mut Outstanding| it.to != leader && !it.may_write;
-        for (_, read) in self.outstanding.extract_if(.., left_behind) {
-            give_back(&mut self.waiting, read.waiting);
+    /// Adopts the leader that the replica here follows, if that or its term has changed.
+    #[inline]
+    pub(super) fn follow(&mut self, shard: &Shard) {
+        let leader = match shard.is_leader() {
+            true => Some(self.node),
+            false => shard.leader().map(|leader| leader.node),
+        };
+        let followed = Some((leader, shard.term()));
+        if self.followed != followed {
+            self.followed = followed;
+            self.set_leader(leader);
+            if shard.is_leader() {
+                self.recall_reads(self.node);
+            }
         }
     }
 
-    /// That node has refused something and says who leads.
-    fn deny(&mut self, node: NodeId, leader: Option<NodeId>) {
-        // What was heard since of another is newer.
+    /// Takes back the reads that were sent to other nodes than the leader. A former leader may be stalled.
+    fn recall_reads(&mut self, leader: NodeId) {
+        let left_behind = |_: &u64, it: &mut Outstanding| it.to != leader && !it.may_write;
+        for (_, read) in self.outstanding.extract_if(.., left_behind) {
+            requeue(&mut self.waiting, read.waiting);
+        }
+    }
+
+    /// Handles a `NotLeader` refusal of `node`, with its hint at the leader.
+    fn note_redirect(&mut self, node: NodeId, leader: Option<NodeId>) {
+        // If another leader has become known since the request was sent, that is newer than the hint.
         if self.leader.is_none() || self.leader == Some(node) {
-            self.believe(leader);
+            self.set_leader(leader);
         }
         self.is_due = true;
     }
 
-    /// The nodes that have replicas.
+    /// Sets the nodes that have replicas.
     pub(super) fn set_placed(&mut self, mut nodes: Vec<NodeId>) {
         nodes.retain(|node| *node != self.node);
         if nodes != self.placed {
@@ -361,15 +406,23 @@ impl Routes {
         }
     }
 
-    /// There is a connection to a node.
-    pub(super) fn greeted(&mut self) {
+    /// Forgets which leader the local replica followed, because that replica is gone.
+    pub(super) fn forget_replica(&mut self) {
+        self.followed = None;
+    }
+
+    /// Handles a new connection to a node.
+    pub(super) fn connected(&mut self) {
+        // Make the next `follow` adopt the local replica's leader again. The peer may be that leader, which `lost` has cleared from
+        // `self.leader`.
+        self.followed = None;
         for waiting in &mut self.waiting {
             waiting.hops = 0;
         }
         self.is_due = true;
     }
 
-    /// A connection is gone. What is outstanding at the node may have been taken or not.
+    /// Handles a lost connection. The requests that are outstanding at that node may or may not have been accepted.
     pub(super) fn lost(&mut self, node: NodeId, responses: &mut Vec<Response>) {
         if self.leader == Some(node) {
             self.leader = None;
@@ -388,7 +441,7 @@ impl Routes {
         self.is_due = true;
     }
 
-    /// No answer comes for something that was sent: it is sent again if that can do no harm.
+    /// Stops waiting for a response: queues the request again if that is safe, and otherwise fails it as uncertain.
     fn give_up(&mut self, outstanding: Outstanding, responses: &mut Vec<Response>) {
         if outstanding.may_write && !outstanding.is_void(self.applied_term) {
             outstanding.report_own_trace();
@@ -396,11 +449,11 @@ impl Routes {
             self.bytes -= request.commands.size_bytes();
             responses.push(refused(request, Refusal::Uncertain));
         } else {
-            give_back(&mut self.waiting, outstanding.waiting);
+            requeue(&mut self.waiting, outstanding.waiting);
         }
     }
 
-    /// A payload never left.
+    /// Queues the requests with the ids `forwards` again, because the message that held them was never sent.
     pub(super) fn unsent(&mut self, to: NodeId, forwards: Range<u64>) {
         if self.leader == Some(to) {
             self.leader = None;
@@ -408,25 +461,23 @@ impl Routes {
         let of_node = |_: &u64, outstanding: &mut Outstanding| outstanding.to == to;
         let unsent = self.outstanding.extract_if(forwards, of_node);
         for (_, unsent) in unsent {
-            give_back(&mut self.waiting, unsent.waiting);
+            requeue(&mut self.waiting, unsent.waiting);
         }
         self.is_due = true;
     }
 
-    /// From format 3 on, replies queue behind each other. Asking again while they arrive would only lengthen the queue.
+    /// Notes that a response has arrived from `from`. While a node keeps responding, its unanswered reads are not sent again: their
+    /// replies are probably queued behind the others, and a retry would only lengthen that queue.
     pub(super) fn note_answer(&mut self, from: NodeId, now: Duration) {
-        self.last_answer = self
-            .format
-            .has(Feature::LargeReplies)
-            .then_some((from, now));
+        self.last_answer = Some((from, now));
     }
 
-    /// Later reads may be queued behind these replies, so they do not time out yet.
+    /// Notes that replies to request `id` have arrived. Later reads may be queued behind them, so those do not time out yet.
     pub(super) fn note_served(&mut self, from: NodeId, id: u64) {
         self.first_served = self.first_served.into_iter().chain([(id, from)]).min();
     }
 
-    /// A piece of an answer has come. Returns the answer after the last one.
+    /// Adds a piece of a large response. Returns the whole response after the last piece.
     pub(super) fn join(
         &mut self,
         (from, id): (NodeId, u64),
@@ -438,7 +489,8 @@ impl Routes {
         self.note_served(from, id);
         let outstanding = self.outstanding.get_mut(&id).filter(|it| it.to == from)?;
         outstanding.sent = now;
-        // The replica here has computed the replies too, and one copy suffices. But it may have lacked the memory for one of them.
+        // If the local replica has computed the same replies, use those and discard the pieces, to save memory. Do not if one is an
+        // error, because the local replica may have lacked the memory for that reply.
         if let Some(learnt) = &mut outstanding.learnt
             && *outstanding
                 .is_learnt_whole
@@ -451,11 +503,9 @@ impl Routes {
             if !outstanding.waiting.request.commands.has_writes() {
                 return Some(Err(Refusal::Busy));
             }
-            // The replica here is computing its copy. As after a lost connection, an inquiry makes that the answer.
-            if outstanding.is_begun_here.get()
-                && outstanding.learnt.is_none()
-                && self.format.has(Feature::Inquiries)
-            {
+            // There is no memory for the pieces, but the local replica is computing the same replies. `Uncertain` makes `forwarded` act
+            // as if the connection were lost: an inquiry follows, and the local replies become the response.
+            if outstanding.is_begun_here.get() && outstanding.learnt.is_none() {
                 outstanding.pieces = Pieces::default();
                 return Some(Err(Refusal::Uncertain));
             }
@@ -463,7 +513,7 @@ impl Routes {
         piece.join(&mut outstanding.pieces)
     }
 
-    /// An answer has come.
+    /// Handles the response to a forwarded request.
     pub(super) fn forwarded(
         &mut self,
         from: NodeId,
@@ -480,7 +530,7 @@ impl Routes {
             outstanding.is_cut_off = true;
             return;
         }
-        // One that was given up is answered already; its answer comes too late.
+        // A request that has timed out is answered already, so its late response is ignored.
         let taken = take(&mut self.outstanding, id, from).or_else(|| self.take_parked(id, from));
         let Some(Outstanding {
             mut waiting,
@@ -495,13 +545,13 @@ impl Routes {
         match outcome {
             Err(Refusal::NotLeader { leader }) => {
                 waiting.refused_term = last_term.filter(|_| leader == Some(from));
-                self.deny(from, leader);
-                give_back(&mut self.waiting, waiting);
+                self.note_redirect(from, leader);
+                requeue(&mut self.waiting, waiting);
             }
-            Err(Refusal::Uncertain) if !may_write => give_back(&mut self.waiting, waiting),
+            Err(Refusal::Uncertain) if !may_write => requeue(&mut self.waiting, waiting),
             outcome => {
                 if outcome.is_ok() && self.leader.is_none() {
-                    self.believe(Some(from));
+                    self.set_leader(Some(from));
                 }
                 let request = waiting.request;
                 if may_write
@@ -520,7 +570,7 @@ impl Routes {
         }
     }
 
-    /// What is outstanding there takes long: its time begins anew.
+    /// Handles a keep-alive: restarts the timeouts of the requests that are outstanding at `node`.
     pub(super) fn working(&mut self, node: NodeId, now: Duration) {
         let all = self.outstanding.values_mut();
         for outstanding in all.filter(|one| one.to == node && !one.is_cut_off) {
@@ -528,11 +578,12 @@ impl Routes {
         }
     }
 
-    /// Time has passed.
+    /// Retries or fails the requests that have timed out.
     pub(super) fn tick(&mut self, now: Duration, has_replica: bool, responses: &mut Vec<Response>) {
-        // A replica here hears of a leader by itself, unless it was forgotten.
+        // With a local replica, one probe per tick is enough: the replica learns of the leader through Raft, unless it was removed from
+        // the shard.
         self.guesses_left = if has_replica { 1 } else { self.placed.len() };
-        self.keep_patience(now);
+        self.extend_undecided(now);
         if let Some((first, node)) = self.first_served.take() {
             let later = self.outstanding.range_mut(first..).map(|(_, it)| it);
             for read in later.filter(|it| it.to == node && !it.may_write) {
@@ -572,7 +623,7 @@ impl Routes {
                 && serving.is_some_and(|it| it.0 == outstanding.to)
                 && now < waiting.droppable_at + Commands::OUTAGE
             {
-                waiting.until = waiting.until.max(now + self.patience);
+                waiting.until = waiting.until.max(now + self.request_timeout);
             }
             self.give_up(outstanding, responses);
         }
@@ -582,9 +633,9 @@ impl Routes {
         }
     }
 
-    /// Sends what waits to the leader, if one is known; otherwise a probe to somebody who may know. `followed` has the term
-    /// of the replica here, if that follows the log, and the node whose replica leads in it.
-    /// `first_id` is drawn at random: so an answer to another process that this node was is none to this.
+    /// Sends the waiting requests to the leader, or one of them as a probe if the leader is unknown. `followed` is the local replica's
+    /// term and leader, if that replica is receiving the log. `first_id` returns a random start for the request ids, so that a late
+    /// response to this node's previous process matches no request.
     pub(super) fn send(
         &mut self,
         now: Duration,
@@ -594,7 +645,7 @@ impl Routes {
     ) {
         self.is_due = false;
         if self.next_id.is_none() {
-            // Far from where it would start anew at zero.
+            // The shift keeps the ids far from overflow.
             self.next_id = Some(first_id() >> 1);
         }
         if let Some(leader) = self.leader {
@@ -647,13 +698,14 @@ impl Routes {
         let last_term = followed.filter(|_| may_write).and_then(|(term, leader)| {
             let last = match leader == Some(to) {
                 true => term,
-                // If that node leads, then in an earlier term, as far as is known here: each has one leader.
+                // `to` is not the leader of `term`, and a term has only one leader. So if `to` leads at all, it is presumably in an
+                // earlier term.
                 false => first.max(term.saturating_sub(1)),
             };
-            // Beyond its own term the log here might not tell.
+            // Set no limit beyond the local replica's term, because the local log might never show the outcome in a later term.
             (first <= last && last <= term).then_some(last)
         });
-        // Where the log here will not show the outcome, the replicas keep it.
+        // If the local log will not show the outcome, ask the shard's replicas to keep the replies for an inquiry.
         let is_kept = followed.is_none() || may_write && last_term.is_none();
         let reported = self.position().filter(|_| writes && is_kept);
         let last_term = last_term.or(reported
@@ -671,15 +723,12 @@ impl Routes {
         let own_term = followed.filter(|_| !writes).map(|(term, _)| term);
         let until = last_term.or(own_term).unwrap_or(u64::MAX);
         outbox.put_forward(to, kind, self.shard, id, until, |out| {
-            match self.format.lacks(Feature::RemoteEvents) {
-                true => commands.encode(out),
-                false => commands.encode_with_caller(out),
-            }
+            commands.encode(out);
         });
         if followed.is_none() && writes && self.format.has(Feature::ScriptPops) {
             self.ask_about_scripts(&waiting.request.commands, to, now, outbox);
         }
-        // Ticks do not reset the count of a probe that is in flight at each of them.
+        // `hops` can grow without bound: a tick resets it only for waiting requests, and a probe may be in flight at every tick.
         waiting.hops = waiting.hops.saturating_add(1);
         let outstanding = Outstanding {
             waiting,
@@ -700,13 +749,13 @@ impl Routes {
     }
 }
 
-/// What was sent in vain waits again, where it stood: those that wait are in the order in which they came.
-fn give_back(all: &mut VecDeque<Waiting>, waiting: Waiting) {
+/// Puts a request back into the queue, at its position in arrival order.
+fn requeue(all: &mut VecDeque<Waiting>, waiting: Waiting) {
     let place = all.partition_point(|other| other.number < waiting.number);
     all.insert(place, waiting);
 }
 
-/// Whether one of the replies is an error, or one of those of a transaction.
+/// Whether one of the replies, or one inside a transaction's reply, is an error.
 fn has_error(replies: &[Reply<'_>]) -> bool {
     replies.iter().any(|reply| match reply {
         Reply::Array(replies) => replies.iter().any(Reply::is_error),
@@ -714,20 +763,20 @@ fn has_error(replies: &[Reply<'_>]) -> bool {
     })
 }
 
-/// Takes out what is known by that id at that node.
+/// Removes the request with this id, if it was sent to the node `at`.
 fn take(all: &mut BTreeMap<u64, Outstanding>, id: u64, at: NodeId) -> Option<Outstanding> {
     let is_there = all.get(&id).is_some_and(|one| one.to == at);
     is_there.then(|| all.remove(&id)).flatten()
 }
 
 impl Waiting {
-    /// Whether it is a command that waits for a key, and was found to have nothing.
+    /// Whether the request is a blocking command for which a leader has found no data.
     fn has_waited(&self) -> bool {
         self.until == Duration::MAX
     }
 }
 
-/// A request's answer.
+/// Builds the response to a request.
 pub(super) fn answered(request: Request, outcome: Outcome) -> Response {
     let mut commands = request.commands;
     if outcome.as_ref().is_err_and(|it| *it != Refusal::DiskFull) {
@@ -740,7 +789,7 @@ pub(super) fn answered(request: Request, outcome: Outcome) -> Response {
     }
 }
 
-/// A request's answer, if that is a refusal.
+/// Builds a response that refuses a request.
 pub(super) fn refused(request: Request, refusal: Refusal) -> Response {
     answered(request, Err(refusal))
 }

@@ -1,10 +1,11 @@
-//! Keeps a node from blaming the leader for its own stall, after which the leader's messages are still unread.
+//! Keeps a follower from starting an election after its own process has stalled. The leader then only seems silent, because its messages
+//! are still unread.
 
 use std::time::Duration;
 
 use super::TurnConfig;
 
-/// The silence of the leader, on the clock and in ticks. A stalled node misses ticks.
+/// The time since the leader's last message, on the clock and in ticks. A stalled node misses ticks.
 #[derive(Default)]
 pub(super) struct Silence {
     since: Duration,
@@ -13,7 +14,7 @@ pub(super) struct Silence {
 }
 
 impl Silence {
-    /// A message of the leader has arrived.
+    /// Notes a message from the leader.
     pub(super) fn end(&mut self, now: Duration) {
         (self.since, self.ticks) = (now, 0);
     }
@@ -24,7 +25,8 @@ impl Silence {
         now.saturating_sub(std::mem::replace(&mut self.ticked_at, now))
     }
 
-    /// Whether an election timeout has passed with less than half of its ticks.
+    /// Whether the leader's silence is probably due to a stall of this node: an election timeout has passed since the leader's last
+    /// message, but fewer than half of the expected ticks have run.
     pub(super) fn is_own_fault(&self, now: Duration, config: &TurnConfig) -> bool {
         now >= self.since + config.election && config.heartbeat * self.ticks < config.election
     }

@@ -1,99 +1,101 @@
-//! The queues of those who wait for a key: kept by the leader, in memory alone.
+//! The wait queues of blocking commands such as `BLPOP`. Only the leader keeps them, and only in memory.
 //!
-//! A call that waits is in one of these states:
+//! A blocked command is a *waiter*. An *attempt* runs its command once without blocking. A waiter is in one of these states:
 //!
-//! | state | it goes on when |
-//! | --- | --- |
-//! | idle: it stands in the queue of each of its keys | one of them has something, and those before it there have been called |
-//! | called: its session's node is asked whether it waits still | that says so, or is silent for too long |
-//! | ready: it will be tried | nobody is called who stands before it at that key |
-//! | tried: it is in an entry, or is being read | that is applied: it is answered, or idle again |
+//! | state | meaning | ends when |
+//! | --- | --- | --- |
+//! | idle | it is in the queue of each of its keys | a key has data, and all earlier waiters of that key were woken |
+//! | called | a wake-up asks the client's node whether the client still waits | the node accepts, or times out |
+//! | ready | its attempt is due | no earlier waiter of that key is in the called state |
+//! | tried | its attempt is in a log entry, or runs as a read | the attempt ends: the waiter is answered, or idle again |
 //!
-//! A session here need not be called. So the order in which values go out is that in which calls came, and a node that
-//! is slow to answer holds up the others for [`CALL_PATIENCE`] at the most.
+//! A local client skips the called state. So clients are served in arrival order, and a slow node delays the others by at most
+//! [`WAKE_UP_TIMEOUT`].
 //!
-//! Values are never read from the disk here. Where a cold one would decide, the calls are tried.
+//! This module never reads values from the disk. If checking for data would need a disk read, it wakes the waiters, whose attempts find
+//! out.
 
+mod piggyback;
 mod reservations;
-mod riding;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, Moment, NodeId, Slot, Timestamp};
-use commands::blocking::{FINDS, Probe, READY_IN_GROUP, TAKE, Wait};
+use engine::blocking::{FINDS, Probe, READY_IN_GROUP, TAKE, Wait};
 use keyspace::tier::peek;
 use keyspace::{Classes, Kind, ShardState};
 use shard::{Commands, Origin, Request, Ticket};
 
 use self::reservations::Reservations;
-use crate::wire::WaitNews;
+use crate::wire::WaitUpdate;
 
-/// Whose node does not answer for so long loses its place.
-pub(super) const CALL_PATIENCE: Duration = Duration::from_millis(200);
+/// A waiter loses its position if its node does not answer a wake-up within this time.
+pub(super) const WAKE_UP_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// How often it is looked whether the streams of groups are still there.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The interval of the check that the streams of blocked consumer groups still exist.
+const STREAM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 type Key = (Db, Vec<u8>);
 
 #[derive(Debug, Default)]
 pub(super) struct Waits {
     by_ticket: BTreeMap<u64, Waiter>,
-    /// The tickets of those who wait for a key, by their places.
+    /// For each key, the tickets of its waiters by position.
     queues: BTreeMap<Key, BTreeMap<u64, u64>>,
-    /// The tickets of those who are called or ready, by their places.
+    /// The tickets of the called and ready waiters, by position.
     called: BTreeMap<u64, u64>,
-    /// Keys that may have something, in the order in which they came to it.
+    /// Keys that may have data for waiters, in the order of their changes.
     touched: Vec<Key>,
-    /// The tickets of sessions on other nodes.
-    guests: BTreeMap<Origin, u64>,
-    /// How many wait for a value of each kind.
+    /// The tickets of forwarded commands.
+    remotes: BTreeMap<Origin, u64>,
+    /// The number of waiters for each value type.
     kinds: BTreeMap<Kind, usize>,
-    /// The tickets of those of whom it is to be said how they stand, and who are there for certain: they have come, or were
-    /// tried, just now.
+    /// The tickets of waiters whose state `Waits::decide` has yet to report to their node. They have just arrived or answered a wake-up,
+    /// so their clients are known to be connected.
     undecided: BTreeSet<u64>,
-    /// Keys that have no more than those may take who are called or tried already, each with the tickets of those who stand
-    /// behind them and hope for it.
+    /// The *claimed* keys: those whose elements may all go to waiters that are already woken. Each maps to the tickets of later waiters,
+    /// which cannot time out yet because an element may be left for them.
     claimed: BTreeMap<Key, BTreeSet<u64>>,
-    /// The tickets of those whose hope has come true or to nothing.
+    /// The tickets of waiters that [`Waits::decide`] must look at again, for example because their key is no longer claimed.
     released: BTreeSet<u64>,
-    /// The tickets of those that wait for a round of heartbeats, each behind the number of its round.
+    /// The waiters for which a round of heartbeats must still confirm the leadership, as pairs of round and ticket.
     unconfirmed: VecDeque<(u64, u64)>,
-    /// How often something has happened to keys that anybody waits for.
+    /// Counts the changes of keys that have waiters.
     touches: u64,
-    /// The tickets of probes, by their tokens.
+    /// The tickets of waiters that are probes, by token. A *probe* only waits until a key has data, which its client then takes in a
+    /// cross-shard transaction. All probes of one blocking command share a token.
     probes: BTreeMap<u64, u64>,
     reservations: Reservations,
-    last_place: u64,
-    next_look: Duration,
+    last_position: u64,
+    next_stream_check: Duration,
 }
 
 #[derive(Debug)]
 struct Waiter {
     commands: Commands,
     kind: Kind,
-    /// In which it reads a stream, if it does.
+    /// The consumer group in which the command reads a stream, if any.
     group: Option<Arc<[u8]>>,
-    /// The ms after which it claims an idle pending entry, if it does.
+    /// The idle time in ms after which the command claims a pending entry, if it does.
     min_idle: Option<u64>,
-    /// Its token, if it is a probe.
+    /// The token, if the command is a [`Probe`].
     token: Option<u64>,
-    /// Without those that were named twice.
+    /// The awaited keys, without duplicates.
     keys: Vec<Key>,
-    place: u64,
+    position: u64,
     state: State,
-    /// There was nothing for it at some moment since it came, so its session may be told so.
+    /// The keys had no data for the command at some moment since it arrived, so its client may get a timeout reply.
     has_begun: bool,
-    /// This leader was confirmed after the call came, so its state is current for the call from then on.
+    /// The leadership was confirmed after the command arrived, so reading the local state for this command is linearizable.
     is_confirmed: bool,
-    /// Where the session is, if that is not here.
-    guest: Option<Origin>,
-    /// The connection to that node is gone.
+    /// The origin, if the command was forwarded.
+    remote: Option<Origin>,
+    /// The connection to the forwarding node was lost.
     is_lost: bool,
-    /// How often it was tried and there was nothing, and how often keys had been touched then.
-    vain: (usize, u64),
+    /// The number of attempts in a row that found no data, and the value of [`Waits::touches`] during them.
+    failed_attempts: (usize, u64),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,14 +108,14 @@ enum State {
     Ready {
         key: Key,
     },
-    /// At that key, or at whichever is there.
+    /// The attempt is for this key; with `None`, for any of the keys.
     Tried {
         key: Option<Key>,
     },
 }
 
 impl State {
-    /// Whether one of what the key holds is for it.
+    /// Whether the waiter may take an element of that key.
     fn counts_at(&self, at: &Key) -> bool {
         match self {
             State::Idle => false,
@@ -123,7 +125,7 @@ impl State {
     }
 }
 
-/// Whether the key's slot belongs to another shard, or may already.
+/// Whether the key's slot belongs to another shard, or is in a migration that may already have committed there.
 fn has_left(keyspace: &ShardState, key: &[u8]) -> bool {
     let mut leaving = keyspace.locks.leaving();
     keyspace.slots.checks_owners() && !keyspace.slots.is_for(key)
@@ -131,10 +133,11 @@ fn has_left(keyspace: &ShardState, key: &[u8]) -> bool {
 }
 
 impl Waiter {
-    /// Calls it for that key. Returns its origin if its node must be asked first; one that has come just now `is_there`.
+    /// Wakes the waiter for `key`. Returns its origin if its node must first confirm that the client still waits. That is skipped for a
+    /// local client, and if the client is known to be connected (`is_there`).
     fn call(&mut self, key: &Key, is_there: bool, now: Moment) -> Option<Origin> {
         let (key, since) = (key.clone(), now.monotonic);
-        let asked = self.guest.filter(|_| !is_there);
+        let asked = self.remote.filter(|_| !is_there);
         self.state = match asked {
             Some(_) => State::Called { key, since },
             None => State::Ready { key },
@@ -142,7 +145,7 @@ impl Waiter {
         asked
     }
 
-    /// What is to be proposed, or read, for it.
+    /// Returns the waiter's attempt on `key`, to be proposed or read.
     fn try_at(&mut self, ticket: u64, key: Key) -> Request {
         let (command, db, args) = self.commands.call();
         let wait = Wait::of(command, &args).expect("it waits");
@@ -167,18 +170,20 @@ impl Waits {
         self.by_ticket.contains_key(&ticket.0)
     }
 
-    /// What happens to keys that anybody waits for.
-    pub(super) fn heeds(&self) -> Classes {
+    /// The classes of keyspace events that can wake the current waiters.
+    pub(super) fn wake_classes(&self) -> Classes {
         let kinds = self.kinds.keys().copied();
-        kinds.fold(Classes::default(), |all, kind| all.and(Wait::heeds(kind)))
+        kinds.fold(Classes::default(), |all, kind| {
+            all.and(Wait::event_classes(kind))
+        })
     }
 
-    /// A call has come. It is to be tried at once if there is something for it and nobody waits for that already;
-    /// otherwise it stands in the queues, as one does in any case that has waited elsewhere before.
+    /// Queues a blocking command. Returns an attempt to run at once if a key has data and no earlier waiter. A command that `has_waited`
+    /// at a leader before never gets an immediate attempt.
     pub(super) fn enter(
         &mut self,
         request: Request,
-        guest: Option<Origin>,
+        remote: Option<Origin>,
         has_waited: bool,
         keyspace: &ShardState,
         now: Timestamp,
@@ -194,30 +199,31 @@ impl Waits {
         let group = wait.group(command, &args).map(Arc::from);
         let min_idle = group.as_ref().and_then(|_| Wait::min_idle(&args));
         let token = Probe::of(command, &args).map(|probe| probe.token);
-        // Its try will halt, which sends it to the owner of the key.
+        // If a key has moved to another shard, make an attempt anyway. This shard returns it unexecuted, which redirects the command to
+        // the key's owner.
         let left = keys.iter().filter(|key| has_left(keyspace, &key.1));
         let left: Vec<Key> = left.cloned().collect();
         let is_first = !has_waited
             && (!left.is_empty()
                 || found.as_ref().is_some_and(|key| {
                     let kind = keyspace.entry(db, &key.1).map(|entry| entry.kind());
-                    // Another kind is refused at once.
+                    // A value of another type fails at once with `WRONGTYPE`.
                     kind != Some(wait.kind) || !self.queues.contains_key(key)
                 })
                 || group.is_some()
                     && token.is_none()
                     && peek(|| Wait::runs_first(keyspace, db, &args, now)).unwrap_or(true));
         let once = is_first.then(|| commands.attempt(command, db, &args));
-        self.last_place += 1;
+        self.last_position += 1;
         let former = token.and_then(|token| self.release(token));
-        let place = former.unwrap_or(self.last_place);
+        let position = former.unwrap_or(self.last_position);
         self.probes.extend(token.map(|token| (token, ticket.0)));
         for key in &keys {
             let queue = self.queues.entry(key.clone()).or_default();
-            queue.insert(place, ticket.0);
+            queue.insert(position, ticket.0);
         }
         if let Some(found) = finds.filter(|_| !is_first) {
-            // What lies there may be for others, and there may be something for it at a later key.
+            // The data of the key that was found may go to earlier waiters, so also check the command's later keys.
             let from_there = args[found..wait.keys.end].iter();
             self.touched
                 .extend(from_there.map(|key| (db, key.to_vec())));
@@ -231,8 +237,8 @@ impl Waits {
             self.undecided.insert(ticket.0);
         }
         let kind = wait.kind;
-        if let Some(guest) = guest {
-            self.guests.insert(guest, ticket.0);
+        if let Some(remote) = remote {
+            self.remotes.insert(remote, ticket.0);
         }
         *self.kinds.entry(kind).or_default() += 1;
         let waiter = Waiter {
@@ -242,19 +248,19 @@ impl Waits {
             min_idle,
             token,
             keys,
-            place,
+            position,
             state,
             has_begun: has_waited,
             is_confirmed: false,
-            guest,
+            remote,
             is_lost: false,
-            vain: (0, 0),
+            failed_attempts: (0, 0),
         };
         self.by_ticket.insert(ticket.0, waiter);
         once.map(|commands| Request { ticket, commands })
     }
 
-    /// Something has happened to these keys.
+    /// Notes that these keys have changed.
     pub(super) fn touch(&mut self, keys: impl IntoIterator<Item = Key>) {
         let awaited = keys.into_iter().filter(|key| self.queues.contains_key(key));
         let before = self.touched.len();
@@ -267,7 +273,8 @@ impl Waits {
         self.queues.keys()
     }
 
-    /// Whether a pipeline has a blocking command that must not run at once: others wait for its key, or its client has gone.
+    /// Whether a pipeline must be returned unexecuted because of a blocking command in it: either earlier waiters are queued for one of
+    /// that command's keys, or its client has disconnected.
     pub(super) fn must_halt(&self, commands: &Commands) -> bool {
         let mut halts = false;
         if commands.may_serve() && (!self.is_empty() || commands.is_abandoned()) {
@@ -284,31 +291,31 @@ impl Waits {
         halts
     }
 
-    /// Whether a look at the keyspace may do something.
+    /// Whether [`Waits::call`] or [`Waits::decide`] may have work.
     pub(super) fn has_touched(&self) -> bool {
         !self.touched.is_empty() || !self.released.is_empty()
     }
 
-    /// Calls those for whom there is something. Gives those whose nodes are to be asked.
+    /// Wakes the waiters whose keys have data. Returns the origins of those whose nodes must confirm that the client still waits.
     pub(super) fn call(&mut self, keyspace: &ShardState, now: Moment) -> Vec<Origin> {
         let mut asked = Vec::new();
         let mut touched = std::mem::take(&mut self.touched);
         if touched.len() > 1 {
-            // All who wait for a key and were tried in vain have touched it.
+            // Each failed attempt adds its keys, so there can be many duplicates.
             let mut seen = BTreeSet::new();
             touched.retain(|key| seen.insert(key.clone()));
         }
         for key in touched {
             if self.call_at(&key, keyspace, now, &mut asked) {
                 self.claimed.entry(key).or_default();
-            } else if let Some(mut hoping) = self.claimed.remove(&key) {
-                self.released.append(&mut hoping);
+            } else if let Some(mut candidates) = self.claimed.remove(&key) {
+                self.released.append(&mut candidates);
             }
         }
         asked
     }
 
-    /// Does that at one key. Whether others wait there for what those have who were called.
+    /// Wakes the waiters of one key. Returns whether the key is claimed: the woken waiters may take all its data, and others still wait.
     fn call_at(
         &mut self,
         key: &Key,
@@ -320,23 +327,28 @@ impl Waits {
             return false;
         };
         let kind = keyspace.entry(key.0, &key.1).map(|entry| entry.kind());
-        // Then all are called, and their tries halt.
+        // If the key has moved to another shard, all its waiters are woken. Their attempts are returned unexecuted, which redirects them to
+        // the key's owner.
         let has_left = keyspace.slots.checks_owners() && !keyspace.slots.is_for(&key.1);
         if kind.is_none() && !has_left && !self.kinds.contains_key(&Kind::Stream) {
             return false;
         }
-        let room = kind
-            .map(|kind| peek(|| Wait::room(kind, keyspace, key.0, &key.1)).unwrap_or(usize::MAX));
-        // Who reads in a group is told when the stream goes, or something else comes to its place.
-        let room = room.filter(|room| *room > 0).unwrap_or(usize::MAX);
-        let mut room = room.saturating_sub(self.reservations.count(key, None));
-        // Of each group that reads the key, and what it was in the beginning.
-        let mut rooms_in_groups: BTreeMap<Arc<[u8]>, (usize, usize)> = BTreeMap::new();
+        let available = kind.map(|kind| {
+            peek(|| Wait::capacity(kind, keyspace, key.0, &key.1)).unwrap_or(usize::MAX)
+        });
+        // Set no limit if the key is missing or empty: the readers of a consumer group must be woken when their stream is deleted or
+        // overwritten.
+        let available = available
+            .filter(|available| *available > 0)
+            .unwrap_or(usize::MAX);
+        let mut available = available.saturating_sub(self.reservations.count(key, None));
+        // For each group that reads the key: the number of unclaimed entries, and of all available entries.
+        let mut available_in_groups: BTreeMap<Arc<[u8]>, (usize, usize)> = BTreeMap::new();
         // Of each group, the idle times of the pending entries that no earlier waiter will claim.
         let mut idle_in_groups: BTreeMap<Arc<[u8]>, VecDeque<u64>> = BTreeMap::new();
         let mut is_claimed = false;
-        for (place, ticket) in queue {
-            if room == 0 {
+        for (position, ticket) in queue {
+            if available == 0 {
                 return true;
             }
             let waiter = self
@@ -347,31 +359,35 @@ impl Waits {
                 if waiter.state == State::Idle {
                     let is_there = self.undecided.contains(ticket);
                     asked.extend(waiter.call(key, is_there, now));
-                    self.called.insert(*place, *ticket);
+                    self.called.insert(*position, *ticket);
                 }
                 continue;
             }
-            // Whoever waits for another kind of value is passed over.
+            // Waiters for another value type are skipped.
             if Some(waiter.kind) != kind && waiter.group.is_none() {
                 continue;
             }
-            let mut idle_room;
-            let mut room = match &waiter.group {
+            let mut idle_available;
+            let mut available = match &waiter.group {
                 Some(group) => {
                     let (left, all) =
-                        rooms_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
-                            let most = queue.len();
-                            let room = || Wait::room_in_group(keyspace, key.0, &key.1, group, most);
-                            let room = peek(room).flatten().unwrap_or(usize::MAX);
-                            let reserved = self.reservations.count(key, Some(group));
-                            (room.saturating_sub(reserved), room)
-                        });
+                        available_in_groups
+                            .entry(Arc::clone(group))
+                            .or_insert_with(|| {
+                                let most = queue.len();
+                                let available = || {
+                                    Wait::capacity_in_group(keyspace, key.0, &key.1, group, most)
+                                };
+                                let available = peek(available).flatten().unwrap_or(usize::MAX);
+                                let reserved = self.reservations.count(key, Some(group));
+                                (available.saturating_sub(reserved), available)
+                            });
                     is_claimed |= *left == 0 && *all > 0;
                     left
                 }
-                None => &mut room,
+                None => &mut available,
             };
-            if let (0, Some(group), Some(min_idle)) = (*room, &waiter.group, waiter.min_idle) {
+            if let (0, Some(group), Some(min_idle)) = (*available, &waiter.group, waiter.min_idle) {
                 let idle = idle_in_groups.entry(Arc::clone(group)).or_insert_with(|| {
                     let now = now.wall.max(keyspace.stamp());
                     let reserved = self.reservations.count(key, Some(group));
@@ -383,16 +399,17 @@ impl Waits {
                 let is_free = waiter.state == State::Idle || waiter.state.counts_at(key);
                 let claims = is_free && idle.front().is_some_and(|idle| *idle >= min_idle);
                 idle.drain(..usize::from(claims));
-                idle_room = usize::from(claims);
-                room = &mut idle_room;
+                idle_available = usize::from(claims);
+                available = &mut idle_available;
             }
-            if *room == 0 {
+            if *available == 0 {
                 continue;
             }
-            // What each of its keys holds was of no use to it, whatever it looks like from here.
-            let (times, touches) = waiter.vain;
-            let in_vain = times > waiter.keys.len() && touches == self.touches;
-            if waiter.state == State::Idle && in_vain {
+            // Skip a waiter that has tried all its keys in vain since the last change of any awaited key: another attempt would fail
+            // too.
+            let (times, touches) = waiter.failed_attempts;
+            let is_futile = times > waiter.keys.len() && touches == self.touches;
+            if waiter.state == State::Idle && is_futile {
                 continue;
             }
             let reads_alone = waiter.kind == Kind::Stream && waiter.group.is_none();
@@ -405,16 +422,16 @@ impl Waits {
             }
             if waiter.state == State::Idle {
                 asked.extend(waiter.call(key, self.undecided.contains(ticket), now));
-                self.called.insert(*place, *ticket);
-                *room -= 1;
+                self.called.insert(*position, *ticket);
+                *available -= 1;
             } else if waiter.state.counts_at(key) {
-                *room -= 1;
+                *available -= 1;
             }
         }
         is_claimed
     }
 
-    /// The calls that are ready and have nobody before them who is called. They are tried from now on.
+    /// Returns the attempts of the ready waiters that have no called waiter before them, and marks those waiters as tried.
     pub(super) fn take_ready(&mut self) -> Vec<Request> {
         let mut held: BTreeSet<Key> = BTreeSet::new();
         let mut ready = Vec::new();
@@ -437,28 +454,27 @@ impl Waits {
         ready
     }
 
-    /// The node of one who was called says that it waits still; from now on it is known there by another id. None if
-    /// nobody waits under the former one.
+    /// Handles a node's acceptance of a wake-up, which changes the command's id from `of` to `id`. Returns `None` if `of` is unknown.
     pub(super) fn accepted(&mut self, node: NodeId, of: u64, id: u64) -> Option<Ticket> {
-        let ticket = self.guests.remove(&Origin { node, id: of })?;
+        let ticket = self.remotes.remove(&Origin { node, id: of })?;
         let origin = Origin { node, id };
-        self.guests.insert(origin, ticket);
+        self.remotes.insert(origin, ticket);
         let waiter = self.by_ticket.get_mut(&ticket)?;
-        waiter.guest = Some(origin);
+        waiter.remote = Some(origin);
         if let State::Called { key, .. } = &waiter.state {
             let key = key.clone();
             waiter.state = State::Ready { key };
         } else {
-            // It took so long that the next one was called.
+            // The acceptance is late: the wake-up has timed out, and the next waiter was woken instead. Check this waiter's keys again.
             self.undecided.insert(ticket);
             self.touched.extend(waiter.keys.iter().cloned());
         }
         Some(Ticket(ticket))
     }
 
-    /// A call has entered the queues. It needs that round of heartbeats, unless the leader holds a lease. Returns what its session may be
-    /// told, unless [`Waits::decide`] is to say that.
-    pub(super) fn begin(&mut self, ticket: Ticket, round: Option<u64>) -> Option<WaitNews> {
+    /// For a newly queued command, records the `round` of heartbeats that will confirm the leadership; `None` if a lease already does.
+    /// Returns the state to report to the command's node, or `None` if [`Waits::decide`] will report it.
+    pub(super) fn begin(&mut self, ticket: Ticket, round: Option<u64>) -> Option<WaitUpdate> {
         let waiter = self.by_ticket.get_mut(&ticket.0)?;
         waiter.is_confirmed = round.is_none();
         self.unconfirmed
@@ -468,12 +484,13 @@ impl Waits {
         }
         waiter.has_begun |= waiter.is_confirmed;
         Some(match waiter.has_begun {
-            true => WaitNews::Begun,
-            false => WaitNews::Queued,
+            true => WaitUpdate::Begun,
+            false => WaitUpdate::Queued,
         })
     }
 
-    /// A majority has answered the rounds up to this one.
+    /// Notes that a majority has answered the rounds of heartbeats up to `round`, which confirms the leadership for the waiters that needed
+    /// them.
     pub(super) fn confirm(&mut self, round: u64) {
         while let Some((_, ticket)) = self.unconfirmed.pop_front_if(|it| it.0 <= round) {
             if let Some(waiter) = self.by_ticket.get_mut(&ticket) {
@@ -483,17 +500,17 @@ impl Waits {
         }
     }
 
-    /// See [`Waiter::is_confirmed`]. `None` if no call has that ticket.
+    /// Whether the leadership was confirmed after the waiter's command arrived. `None` if no waiter has that ticket.
     pub(super) fn is_confirmed(&self, ticket: Ticket) -> Option<bool> {
         Some(self.by_ticket.get(&ticket.0)?.is_confirmed)
     }
 
-    /// After [`Waits::call`]: those who were not called and of whom more is known now. For some there is nothing
-    /// ([`WaitNews::Begun`]); others stand behind those who were called for all that there is ([`WaitNews::Queued`]).
-    pub(super) fn decide(&mut self) -> Vec<(Ticket, WaitNews)> {
+    /// After [`Waits::call`], returns the states to report for idle waiters: [`WaitUpdate::Begun`] if there is no data for the waiter, or
+    /// [`WaitUpdate::Queued`] if that is still open, because earlier waiters claim the data or the leadership is unconfirmed.
+    pub(super) fn decide(&mut self) -> Vec<(Ticket, WaitUpdate)> {
         let came = std::mem::take(&mut self.undecided);
         let released = std::mem::take(&mut self.released);
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         for ticket in came.union(&released) {
             let waiter = self.by_ticket.get_mut(ticket);
             let Some(waiter) = waiter.filter(|waiter| waiter.state == State::Idle) else {
@@ -508,7 +525,7 @@ impl Waits {
                 }
                 if claimed.is_some() || !waiter.is_confirmed {
                     if came {
-                        news.push((Ticket(*ticket), WaitNews::Queued));
+                        updates.push((Ticket(*ticket), WaitUpdate::Queued));
                     }
                     continue;
                 }
@@ -516,31 +533,31 @@ impl Waits {
                 continue;
             }
             waiter.has_begun = true;
-            news.push((Ticket(*ticket), WaitNews::Begun));
+            updates.push((Ticket(*ticket), WaitUpdate::Begun));
         }
-        news
+        updates
     }
 
-    /// The ticket of a session on another node.
+    /// The ticket of a forwarded command.
     pub(super) fn ticket_of(&self, node: NodeId, id: u64) -> Option<Ticket> {
-        self.guests.get(&Origin { node, id }).copied().map(Ticket)
+        self.remotes.get(&Origin { node, id }).copied().map(Ticket)
     }
 
-    /// It was tried and there was nothing: it keeps its place. Whether its session may be told so; if not, a look at its
-    /// other keys decides.
+    /// Handles an attempt that found no data; the waiter keeps its position. Returns whether its client may get a timeout reply. If
+    /// false, the client cannot time out until its other keys are also found empty.
     pub(super) fn found_nothing(&mut self, ticket: Ticket) -> bool {
         let Some(waiter) = self.by_ticket.get_mut(&ticket.0) else {
             return false;
         };
-        let (times, touches) = waiter.vain;
-        waiter.vain = match touches == self.touches {
+        let (times, touches) = waiter.failed_attempts;
+        waiter.failed_attempts = match touches == self.touches {
             true => (times + 1, touches),
             false => (1, self.touches),
         };
         waiter.has_begun |= waiter.state == State::Tried { key: None };
-        // Its try was confirmed, or went through the log.
+        // The attempt ran as a linearizable read or went through the log, and either one confirms the leadership.
         (waiter.state, waiter.is_confirmed) = (State::Idle, true);
-        // What has come meanwhile was not for it.
+        // Data that arrived during the attempt has not woken this waiter.
         self.touched.extend(waiter.keys.iter().cloned());
         if !waiter.has_begun {
             self.released.insert(ticket.0);
@@ -548,7 +565,7 @@ impl Waits {
         waiter.has_begun
     }
 
-    /// The node of one who is being tried is gone: it leaves if there is nothing for it.
+    /// Notes a lost connection during an attempt. The waiter is dropped if the attempt finds no data.
     pub(super) fn note_lost(&mut self, ticket: Ticket) {
         if let Some(waiter) = self.by_ticket.get_mut(&ticket.0) {
             waiter.is_lost = true;
@@ -560,16 +577,15 @@ impl Waits {
         waiter.is_some_and(|waiter| waiter.is_lost)
     }
 
-    /// Time has passed. Those whose nodes were called long ago and say nothing stand behind all others from now on, with
-    /// all who wait there.
+    /// Expires unanswered wake-ups. All idle waiters of such a slow node move to the back of the queues.
     pub(super) fn tick(&mut self, now: Duration) {
         if self.kinds.contains_key(&Kind::Stream) {
-            let looks_at_all = now >= self.next_look;
+            let looks_at_all = now >= self.next_stream_check;
             if looks_at_all {
-                self.next_look = now + LOOK_EVERY;
+                self.next_stream_check = now + STREAM_CHECK_INTERVAL;
             }
-            // Nothing is touched when a stream expires or is overwritten or flushed, or when a pending entry becomes idle
-            // or is released.
+            // Poll the keys of consumer groups, because some changes do not mark a key as touched: a stream expires or is overwritten or
+            // flushed, or a pending entry reaches its minimum idle time or is released by its consumer.
             let readers = self.by_ticket.values().filter(|waiter| {
                 waiter.min_idle.is_some() || looks_at_all && waiter.group.is_some()
             });
@@ -578,7 +594,7 @@ impl Waits {
             self.touched.extend(keys);
         }
         let is_late = |waiter: &Waiter| match waiter.state {
-            State::Called { since, .. } => now.saturating_sub(since) >= CALL_PATIENCE,
+            State::Called { since, .. } => now.saturating_sub(since) >= WAKE_UP_TIMEOUT,
             _ => false,
         };
         let called = self.called.values().copied();
@@ -591,43 +607,43 @@ impl Waits {
                 continue;
             };
             waiter.state = State::Idle;
-            slow.extend(waiter.guest.map(|guest| guest.node));
+            slow.extend(waiter.remote.map(|remote| remote.node));
             self.touched.extend(waiter.keys.iter().cloned());
             self.touches += 1;
             self.released.insert(ticket);
         }
-        // Those of the same node would each be waited for in turn.
+        // Otherwise each waiter of the slow node would delay the queue by another timeout.
         for node in slow {
             let of_node = self.of_node(node).into_iter();
             let idle = of_node.filter_map(|Ticket(ticket)| {
                 let waiter = self.by_ticket.get(&ticket)?;
-                (waiter.state == State::Idle).then_some((waiter.place, ticket))
+                (waiter.state == State::Idle).then_some((waiter.position, ticket))
             });
             let idle: BTreeMap<u64, u64> = idle.collect();
             for ticket in idle.into_values() {
-                self.stand_behind(ticket);
+                self.move_to_back(ticket);
             }
         }
     }
 
-    /// Gives one the place behind all others.
-    fn stand_behind(&mut self, ticket: u64) {
+    /// Moves a waiter to the back of its queues.
+    fn move_to_back(&mut self, ticket: u64) {
         let Some(waiter) = self.by_ticket.get_mut(&ticket) else {
             return;
         };
-        self.called.remove(&waiter.place);
-        self.last_place += 1;
-        let former = std::mem::replace(&mut waiter.place, self.last_place);
+        self.called.remove(&waiter.position);
+        self.last_position += 1;
+        let former = std::mem::replace(&mut waiter.position, self.last_position);
         for key in &waiter.keys {
             let queue = self.queues.entry(key.clone()).or_default();
             queue.remove(&former);
-            queue.insert(waiter.place, ticket);
+            queue.insert(waiter.position, ticket);
         }
     }
 
-    /// It waits no longer, unless it is being tried: then that decides. Gives the call. Who has not gone is not sent away
-    /// while there may be something for it.
-    pub(super) fn leave(&mut self, ticket: Ticket, is_gone: bool) -> Option<Commands> {
+    /// Cancels a waiter and returns its command. Returns `None` while an attempt is in flight, or while there may be data for a client
+    /// that is still connected.
+    pub(super) fn cancel(&mut self, ticket: Ticket, is_gone: bool) -> Option<Commands> {
         let waiter = self.by_ticket.get(&ticket.0)?;
         let may_have = matches!(waiter.state, State::Ready { .. }) || !waiter.has_begun;
         if matches!(waiter.state, State::Tried { .. }) || may_have && !is_gone {
@@ -636,7 +652,7 @@ impl Waits {
         self.remove(ticket)
     }
 
-    /// It is answered.
+    /// Removes a waiter in any state, and returns its command.
     pub(super) fn remove(&mut self, ticket: Ticket) -> Option<Commands> {
         let waiter = self.by_ticket.remove(&ticket.0)?;
         self.undecided.remove(&ticket.0);
@@ -654,21 +670,21 @@ impl Waits {
                 self.kinds.remove(&waiter.kind);
             }
         }
-        self.called.remove(&waiter.place);
-        if let Some(guest) = waiter.guest {
-            self.guests.remove(&guest);
+        self.called.remove(&waiter.position);
+        if let Some(remote) = waiter.remote {
+            self.remotes.remove(&remote);
         }
         for key in &waiter.keys {
-            if let Some(hoping) = self.claimed.get_mut(key) {
-                hoping.remove(&ticket.0);
+            if let Some(candidates) = self.claimed.get_mut(key) {
+                candidates.remove(&ticket.0);
             }
             if let Some(queue) = self.queues.get_mut(key) {
-                queue.remove(&waiter.place);
+                queue.remove(&waiter.position);
                 if queue.is_empty() {
                     self.queues.remove(key);
                     self.claimed.remove(key);
                 } else if waiter.state != State::Idle {
-                    // What it was called for, or left, may be for the next one.
+                    // The element that this waiter did not take may serve the next one.
                     self.touched.push(key.clone());
                     self.touches += 1;
                 }
@@ -677,29 +693,29 @@ impl Waits {
         Some(waiter.commands)
     }
 
-    /// All who are not being tried, in the order in which they stand, and whether there was nothing for them; they leave.
-    pub(super) fn disband(&mut self) -> Vec<(Request, bool)> {
+    /// Removes all waiters without an attempt in flight. Returns them in queue order, each with whether it has found no data.
+    pub(super) fn drain(&mut self) -> Vec<(Request, bool)> {
         let is_tried = |waiter: &&Waiter| matches!(waiter.state, State::Tried { .. });
         let all = self.by_ticket.iter();
-        let mut places: Vec<(u64, u64)> = all
+        let mut positions: Vec<(u64, u64)> = all
             .filter(|(_, waiter)| !is_tried(waiter))
-            .map(|(ticket, waiter)| (waiter.place, *ticket))
+            .map(|(ticket, waiter)| (waiter.position, *ticket))
             .collect();
-        places.sort_unstable();
-        let leave = |(_, ticket)| {
+        positions.sort_unstable();
+        let take = |(_, ticket)| {
             let waiter = self.by_ticket.get(&ticket)?;
             let is_idle = waiter.state == State::Idle && waiter.has_begun;
             let ticket = Ticket(ticket);
             let commands = self.remove(ticket)?;
             Some((Request { ticket, commands }, is_idle))
         };
-        places.into_iter().filter_map(leave).collect()
+        positions.into_iter().filter_map(take).collect()
     }
 
-    /// The sessions of that node that are not being tried.
+    /// The tickets of all waiters that `node` has forwarded.
     pub(super) fn of_node(&self, node: NodeId) -> Vec<Ticket> {
         let [first, last] = [0, u64::MAX].map(|id| Origin { node, id });
-        let all = self.guests.range(first..=last);
+        let all = self.remotes.range(first..=last);
         all.map(|(_, ticket)| Ticket(*ticket)).collect()
     }
 }

@@ -3,7 +3,7 @@
 use base::{Db, varint};
 use keyspace::{Class, Classes, Notice};
 
-/// What the clients of a node listen to.
+/// The kinds of events that the clients of a node subscribe to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Topics(pub(crate) u8);
 
@@ -14,7 +14,7 @@ impl Topics {
     pub const EVENTS: Topics = Topics(2);
     /// The calls of scripts, for `MONITOR`.
     pub const CALLS: Topics = Topics(4);
-    /// Pub/Sub messages, which only shard 0 has; format 3.
+    /// Pub/Sub messages, which only shard 0 has.
     pub const MESSAGES: Topics = Topics(8);
 
     /// These topics, and `other` too if `is_wanted`.
@@ -36,44 +36,44 @@ impl Topics {
     }
 }
 
-/// A message about one shard: its kind as a byte, its numbers as varints, then its bytes.
+/// A message about one shard's events. It is encoded as a kind byte, the numeric fields as varints, and then any bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Feed {
-    /// 1: the sender wants these topics from now on. Without any, its subscription ends.
+    /// Kind 1: the sender wants these topics from now on. With no topics, its subscription ends.
     Subscribe {
-        /// The [version](crate::Interest::version) of the topics.
+        /// The [version](crate::Interest::version) of the sender's set of topics, which grows whenever that set changes.
         version: u64,
-        /// The topics.
+        /// The complete new set of topics.
         topics: Topics,
     },
-    /// 2, or 6 if `last_message` differs from `after`: the events of one entry, or none as a heartbeat.
+    /// Kind 2, or 6 if `last_message` differs from `after`: the events of one entry. With no events, it is a heartbeat.
     Events {
         /// The version of the subscription that they were selected for.
         version: u64,
-        /// No entry between this one and `index` has events for the subscriber.
+        /// No entry between the indexes `after` and `index` has events for the subscriber.
         after: u64,
-        /// The same for [`Topics::MESSAGES`] alone.
+        /// Like `after`, but for [`Topics::MESSAGES`] alone.
         last_message: u64,
-        /// The entry.
+        /// The log index of the entry.
         index: u64,
-        /// For [`Heard::decode_all`].
+        /// The entry's events, in the encoding that [`EventRef::decode_all`] reads.
         events: Vec<u8>,
     },
-    /// 3, or 4 without keys: what the scripts of a forwarded request have read. Its outcome follows.
+    /// Kind 3, or 4 if `keys` is `None`: the keys that the scripts of a forwarded request have read. The request's outcome follows.
     Reads {
         /// The id of the request.
         id: u64,
-        /// Each key behind its length; `None` if there are too many.
+        /// The length-prefixed keys; `None` if there are too many.
         keys: Option<Vec<u8>>,
     },
-    /// 5: how often the scripts of a forwarded request have called each command. Its outcome follows.
+    /// Kind 5: how often the scripts of a forwarded request have called each command. The request's outcome follows.
     Counts {
         /// The id of the request.
         id: u64,
-        /// For [`commands::Traced::all`].
+        /// The calls, in the encoding that [`engine::Traced::all`] reads.
         trace: Vec<u8>,
     },
-    /// 7: the subscriber has found a gap, and asks for the keyspace events and messages after this entry; format 4.
+    /// Kind 7: the subscriber has found a gap, and asks for the keyspace events and messages after this log index.
     Resume(u64),
 }
 
@@ -140,25 +140,25 @@ impl Feed {
     }
 }
 
-/// Something that happened to a key.
+/// A keyspace event or Pub/Sub message, borrowed from a [`Notice`] or from a payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Heard<'n> {
-    /// What kind of thing: one class.
+pub struct EventRef<'n> {
+    /// The event's class, as a set with one member.
     pub class: Classes,
-    /// Redis's name of it.
+    /// The event's name in Redis.
     pub event: &'n str,
     /// The database of the key.
     pub db: Db,
     /// The key, or the channel of a message.
     pub key: &'n [u8],
-    /// As in [`Notice::text`].
+    /// The text of a message, or the encoded arguments of a script's call, or encoded field names. Otherwise empty. See [`Notice::text`].
     pub text: &'n [u8],
 }
 
-impl<'n> Heard<'n> {
+impl<'n> EventRef<'n> {
     /// Borrows a notice.
-    pub fn of(notice: &'n Notice) -> Heard<'n> {
-        Heard {
+    pub fn of(notice: &'n Notice) -> EventRef<'n> {
+        EventRef {
             class: Classes::default().with(notice.class),
             event: notice.event,
             db: notice.db,
@@ -170,7 +170,7 @@ impl<'n> Heard<'n> {
     /// Encodes an event that names no key, such as [`keyspace::LOST`].
     pub(crate) fn signal(class: Class, event: &str) -> Vec<u8> {
         let (class, mut out) = (Classes::default().with(class), Vec::new());
-        let signal = Heard {
+        let signal = EventRef {
             class,
             event,
             db: Db::default(),
@@ -181,11 +181,12 @@ impl<'n> Heard<'n> {
         out
     }
 
-    /// The class as u16, the database, the length of the event as u8, those of key and text as u32, and all three. A class
-    /// beyond 16 bits has its upper half there, after two zero bytes; only the types of format 4 have such.
+    /// Writes the class as u16, the database, the length of the event name as u8, the lengths of key and text as u32, and then name, key
+    /// and text. If the class's bit is not among the low 16, the class is written as a u32 instead, which begins with two zero bytes.
+    /// Only the value types added in format 4 have such classes.
     ///
     /// # Panics
-    /// If one of them is too long for that.
+    /// If the name, key or text is too long for its length field.
     pub fn encode(self, out: &mut Vec<u8>) {
         let class = self.class.bits().to_le_bytes();
         out.extend_from_slice(&class[..if class[..2] == [0, 0] { 4 } else { 2 }]);
@@ -200,8 +201,8 @@ impl<'n> Heard<'n> {
         out.extend_from_slice(self.text);
     }
 
-    /// What [`Heard::encode`] wrote, as far as it can be read.
-    pub fn decode_all(mut bytes: &'n [u8]) -> Vec<Heard<'n>> {
+    /// Decodes the events that [`EventRef::encode`] wrote, up to the first malformed one.
+    pub fn decode_all(mut bytes: &'n [u8]) -> Vec<EventRef<'n>> {
         std::iter::from_fn(|| {
             let wide = bytes.strip_prefix(&[0, 0]);
             let shift = wide.map_or(0, |_| 16);
@@ -212,7 +213,7 @@ impl<'n> Heard<'n> {
             let (key, rest) = rest.split_at_checked(u32::from_le_bytes(*key) as usize)?;
             let (text, rest) = rest.split_at_checked(u32::from_le_bytes(*text) as usize)?;
             bytes = rest;
-            Some(Heard {
+            Some(EventRef {
                 class: Classes::of_bits(u32::from_le_bytes([low, high, 0, 0]) << shift),
                 event: std::str::from_utf8(event).ok()?,
                 db: Db::new(db),
@@ -249,8 +250,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_and_what_is_cut_is_not() {
-        let all = ["set", "expired"].map(|event| Heard {
+    fn events_round_trip_and_truncated_ones_are_dropped() {
+        let all = ["set", "expired"].map(|event| EventRef {
             class: Classes::default().with(Class::Expired),
             event,
             db: Db::default(),
@@ -258,10 +259,10 @@ mod tests {
             text: b"a text",
         });
         let mut bytes = Vec::new();
-        all.iter().for_each(|heard| heard.encode(&mut bytes));
-        assert_eq!(Heard::decode_all(&bytes), all);
+        all.iter().for_each(|event| event.encode(&mut bytes));
+        assert_eq!(EventRef::decode_all(&bytes), all);
         for cut in 0..bytes.len() {
-            assert!(Heard::decode_all(&bytes[..cut]).len() < 2, "{cut}");
+            assert!(EventRef::decode_all(&bytes[..cut]).len() < 2, "{cut}");
         }
     }
 }

@@ -1,29 +1,31 @@
-//! The question for the outcome of a forwarded write, and a leader's answer. See ADR 18.
+//! The question about the outcome of a forwarded write, and a leader's answer. See ADR 18.
 
 use base::layout::{Last, Layout, Plain, Repeated};
 
-/// It travels with the id of the forward.
+/// A question or answer about a forwarded write. It is sent with the id of the write's request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Inquiry {
-    /// The node that has forwarded the write: what became of it?
+    /// From the forwarding node: asks for the outcome.
     Question {
-        /// See [`FromPeer::Forward`](crate::FromPeer::Forward).
+        /// The last term in which a leader may accept the write.
         last_term: u64,
-        /// Its entry would come after this term and index.
+        /// The term that the log had reached when the write was sent. The write's entry cannot come before this term and `after_index`.
         after_term: u64,
-        /// See `after_term`.
+        /// The index that the log had reached when the write was sent.
         after_index: u64,
-        /// The index of a [`Inquiry::Final`] whose leader did not know the outcome, or else the maximum. Any replica that has applied it answers.
+        /// `u64::MAX` at first. If a leader has answered with an [`Inquiry::Final`] but did not know the outcome, this is the index from
+        /// that answer. Then any replica that has applied that index answers, not only the leader.
         final_at: u64,
     },
-    /// The leader: it is in flight here, or may be in an entry that takes long to apply.
+    /// From the leader: the write is in flight, or may be in an entry that takes long to apply.
     Pending,
-    /// The leader: it is in the log up to this index, or never will be.
+    /// From the leader: the write is either in the log up to this index, or never will be.
     Final {
         /// The last applied entry.
         index: u64,
-        /// The [trace](commands::Traced) of its scripts behind its length, and an encoded [`Outcome`](super::Outcome).
-        /// They are valid only if replicas were to keep the replies. `NotLeader` stands for no effect.
+        /// The length-prefixed [record](engine::Traced) of the commands that the write's scripts called, and an encoded
+        /// [`Outcome`](super::Outcome). They are valid only if the request asked the replicas to keep its replies. `NotLeader` means that
+        /// it had no effect.
         outcome: Vec<u8>,
     },
 }

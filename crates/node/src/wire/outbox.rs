@@ -1,49 +1,49 @@
-//! What one turn has to say, gathered so that each node gets one payload, or two: what is urgent has its own.
+//! Batches the outgoing messages of a turn, so that each node gets one payload, plus one for urgent messages.
 
 use std::ops::Range;
 
-use base::{Db, Feature, Format, NodeId, ShardId, varint};
+use base::{Db, NodeId, ShardId, varint};
 use bytes::Bytes;
-use commands::Reply;
-use commands::wire::{CUT_BYTES, encode_pieces};
+use engine::Reply;
+use engine::wire::{CUT_BYTES, encode_pieces};
 use shard::Origin;
 
 use crate::wire::outcome;
-use crate::wire::{Feed, Inquiry, Kind, Outcome, VERSION, WaitNews};
+use crate::wire::{Feed, Inquiry, Kind, Outcome, VERSION, WaitUpdate};
 
-/// A payload is begun anew once it is this large, so that replies that are large one by one do not
-/// grow over what a connection takes at once.
-const PARCEL_BYTES: usize = 64 << 20;
+/// A new payload begins at this size, so that several large replies together do not exceed the connection's message limit.
+const PAYLOAD_BYTES: usize = 64 << 20;
 /// Replies that take more memory than this travel in pieces.
 const WHOLE_BYTES: usize = 4 << 20;
-/// A payload begins with room for a few small items.
+/// The initial capacity of a payload.
 const FIRST_BYTES: usize = 256;
 
-/// Items for other nodes, gathered into payloads.
+/// Items for other nodes, batched into payloads.
 #[derive(Debug, Default)]
 pub struct Outbox {
-    parcels: Vec<Parcel>,
+    envelopes: Vec<Envelope>,
 }
 
 /// A payload for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parcel {
-    /// Whom it is for.
+pub struct Envelope {
+    /// The destination.
     pub to: NodeId,
-    /// The payload.
+    /// The encoded items.
     pub payload: Vec<u8>,
     /// The end of the payload, if that is a large log entry or a piece of a large reply: it is shared, not copied.
     pub tail: Bytes,
-    /// The ids of the forwards in it lie in this range, and no others that go to this node do. If the
-    /// payload cannot be sent, [`FromPeer::Unsent`](crate::FromPeer::Unsent) tells so.
+    /// The range of the ids of the forwarded requests in the payload. It contains no id of a request that goes to the same node in
+    /// another payload. [`FromPeer::Unsent`](crate::FromPeer::Unsent) reports it if the payload cannot be sent.
     pub forwards: Range<u64>,
-    /// It should not wait behind others, and may overtake them.
+    /// Whether the payload may overtake others in the send queue.
     pub is_urgent: bool,
-    /// It has replies that a full queue must not drop. The peer's clients wait for them, which bounds their number.
+    /// Whether the payload has replies that must not be dropped even if the send queue is full. Their number is bounded anyway, because
+    /// the peer's clients wait for them before they send more.
     pub is_owed: bool,
 }
 
-impl Parcel {
+impl Envelope {
     /// Copies the tail into the payload.
     pub fn join(&mut self) {
         self.payload
@@ -61,7 +61,7 @@ impl Parcel {
 impl Outbox {
     /// Whether there is nothing to send.
     pub fn is_empty(&self) -> bool {
-        self.parcels.is_empty()
+        self.envelopes.is_empty()
     }
 
     /// Adds an item whose body `write` appends.
@@ -72,23 +72,23 @@ impl Outbox {
         self.put_in(to, false, kind, write);
     }
 
-    /// Does that and gives the payload that the item is in.
+    /// Like [`Outbox::put`], but returns the payload that holds the item.
     fn put_in(
         &mut self,
         to: NodeId,
         is_urgent: bool,
         kind: Kind,
         write: impl FnOnce(&mut Vec<u8>),
-    ) -> &mut Parcel {
-        let parcel = self.open(to, is_urgent);
-        let payload = &mut parcel.payload;
+    ) -> &mut Envelope {
+        let envelope = self.open(to, is_urgent);
+        let payload = &mut envelope.payload;
         payload.push(kind as u8);
         let start = payload.len();
         payload.extend_from_slice(&[0; 4]);
         write(payload);
         let length = u32::try_from(payload.len() - start - 4).expect("an item is below 4 GiB");
         payload[start..start + 4].copy_from_slice(&length.to_le_bytes());
-        parcel
+        envelope
     }
 
     /// Adds a message between two replicas.
@@ -119,7 +119,7 @@ impl Outbox {
     fn put_with_tail(&mut self, to: NodeId, kind: Kind, head: &[&[u8]], tail: Bytes) {
         let head = head.concat();
         let length = u32::try_from(head.len() + tail.len()).expect("an item is below 4 GiB");
-        self.parcels.push(Parcel {
+        self.envelopes.push(Envelope {
             to,
             payload: [&[VERSION, kind as u8][..], &length.to_le_bytes(), &head].concat(),
             tail,
@@ -139,28 +139,29 @@ impl Outbox {
         last_term: u64,
         commands: impl FnOnce(&mut Vec<u8>),
     ) {
-        let parcel = self.put_in(to, false, kind, |out| {
+        let envelope = self.put_in(to, false, kind, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
             out.extend_from_slice(&id.to_le_bytes());
             out.extend_from_slice(&last_term.to_le_bytes());
             commands(out);
         });
-        parcel.note_forward(id);
+        envelope.note_forward(id);
     }
 
-    /// Adds what becomes of a command that waits. An acceptance is a forward, whose id is greater than all before.
-    pub(crate) fn put_waiting(&mut self, to: NodeId, shard: ShardId, id: u64, news: WaitNews) {
-        let parcel = self.put_in(to, false, Kind::Waiting, |out| {
+    /// Adds a message about a blocking command. A `WaitUpdate::Accepted` counts as a forwarded request, so its id must exceed all
+    /// earlier ones.
+    pub(crate) fn put_waiting(&mut self, to: NodeId, shard: ShardId, id: u64, update: WaitUpdate) {
+        let envelope = self.put_in(to, false, Kind::Waiting, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
             out.extend_from_slice(&id.to_le_bytes());
-            news.encode(out);
+            update.encode(out);
         });
-        if let WaitNews::Accepted { .. } = news {
-            parcel.note_forward(id);
+        if let WaitUpdate::Accepted { .. } = update {
+            envelope.note_forward(id);
         }
     }
 
-    /// Adds a question for the outcome of a forward, or its answer.
+    /// Adds a question about the outcome of a forwarded write, or its answer.
     pub(crate) fn put_inquiry(&mut self, to: NodeId, shard: ShardId, id: u64, inquiry: &Inquiry) {
         self.put(to, Kind::Inquiry, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
@@ -177,7 +178,7 @@ impl Outbox {
         });
     }
 
-    /// Adds a [`FromPeer::HotKeys`](crate::FromPeer::HotKeys).
+    /// Adds a sample of the keys that the leader reads, for a follower.
     pub(crate) fn put_hot_keys(&mut self, to: NodeId, shard: ShardId, keys: &[(Db, Vec<u8>)]) {
         self.put(to, Kind::HotKeys, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
@@ -188,14 +189,14 @@ impl Outbox {
         });
     }
 
-    /// Adds what became of a forward.
+    /// Adds the outcome of a forwarded request.
     pub fn put_forwarded(
         &mut self,
         to: NodeId,
         shard: ShardId,
         id: u64,
         outcome: &Outcome,
-    ) -> &mut Parcel {
+    ) -> &mut Envelope {
         self.put_in(to, false, Kind::Forwarded, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
             out.extend_from_slice(&id.to_le_bytes());
@@ -203,18 +204,17 @@ impl Outbox {
         })
     }
 
-    /// The same for the replies to a forward; see [`Parcel::is_owed`]. From format 3 on, large ones are owed and go in pieces, so that no size is
-    /// too large and neither node holds them twice.
+    /// Adds the replies to a forwarded request; see [`Envelope::is_owed`]. Large replies are never dropped and go in
+    /// pieces, so that their size is unlimited and neither node holds them twice.
     pub(crate) fn put_replies(
         &mut self,
         Origin { node, id }: Origin,
         shard: ShardId,
         replies: Vec<Reply<'static>>,
         is_owed: bool,
-        format: Format,
     ) {
         let memory_bytes: usize = replies.iter().map(Reply::memory_bytes).sum();
-        if memory_bytes <= WHOLE_BYTES || format.lacks(Feature::LargeReplies) {
+        if memory_bytes <= WHOLE_BYTES {
             return self.put_forwarded(node, shard, id, &Ok(replies)).is_owed |= is_owed;
         }
         let pieces = encode_pieces(replies);
@@ -234,14 +234,14 @@ impl Outbox {
         }
     }
 
-    /// Adds that what that node forwarded takes long.
+    /// Adds a keep-alive for the requests that `to` has forwarded.
     pub(crate) fn put_working(&mut self, to: NodeId, shard: ShardId) {
         self.put_in(to, true, Kind::Working, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
         });
     }
 
-    /// Adds a [`FromPeer::Stalled`](crate::FromPeer::Stalled).
+    /// Adds the notice that this node is alive, but slow work delays its messages. `leads` says whether it leads `shard`.
     pub fn put_stalled(&mut self, to: NodeId, shard: ShardId, leads: bool) {
         self.put_in(to, true, Kind::Stalled, |out| {
             out.extend_from_slice(&shard.0.to_le_bytes());
@@ -249,22 +249,23 @@ impl Outbox {
         });
     }
 
-    /// Takes all payloads out, those for one node in the order in which they are to be sent.
-    pub fn drain(&mut self) -> impl Iterator<Item = Parcel> + '_ {
-        self.parcels.drain(..)
+    /// Removes all payloads. Those for one node come in the order in which they must be sent.
+    pub fn drain(&mut self) -> impl Iterator<Item = Envelope> + '_ {
+        self.envelopes.drain(..)
     }
 
-    /// The payload for that node that is being filled.
-    fn open(&mut self, to: NodeId, is_urgent: bool) -> &mut Parcel {
-        let of_node = |parcel: &Parcel| parcel.to == to && parcel.is_urgent == is_urgent;
-        let found = self.parcels.iter().rposition(of_node);
-        let is_open =
-            |parcel: &Parcel| parcel.payload.len() < PARCEL_BYTES && parcel.tail.is_empty();
-        let found = found.filter(|&at| is_open(&self.parcels[at]));
+    /// The payload to which the next item for that node is added.
+    fn open(&mut self, to: NodeId, is_urgent: bool) -> &mut Envelope {
+        let of_node = |envelope: &Envelope| envelope.to == to && envelope.is_urgent == is_urgent;
+        let found = self.envelopes.iter().rposition(of_node);
+        let is_open = |envelope: &Envelope| {
+            envelope.payload.len() < PAYLOAD_BYTES && envelope.tail.is_empty()
+        };
+        let found = found.filter(|&at| is_open(&self.envelopes[at]));
         let at = found.unwrap_or_else(|| {
             let mut payload = Vec::with_capacity(FIRST_BYTES);
             payload.push(VERSION);
-            self.parcels.push(Parcel {
+            self.envelopes.push(Envelope {
                 to,
                 payload,
                 tail: Bytes::new(),
@@ -272,8 +273,8 @@ impl Outbox {
                 is_urgent,
                 is_owed: false,
             });
-            self.parcels.len() - 1
+            self.envelopes.len() - 1
         });
-        &mut self.parcels[at]
+        &mut self.envelopes[at]
     }
 }

@@ -1,31 +1,31 @@
-//! How the outcome of forwarded commands stands in bytes.
+//! The encoding of the outcome of forwarded commands.
 //!
-//! Either 0, the number of replies u32 and the replies as [`commands::wire`] writes them, or a [`Refusal`].
+//! Either 0, the number of replies u32 and the replies as [`engine::wire`] writes them, or a [`Refusal`].
 
 use base::field::DecodeError;
 use base::layout::{Last, Layout, Plain};
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 use thiserror::Error;
 
-/// What became of commands: a reply for each, or why they were not taken.
+/// The result of forwarded commands: a reply for each, or a refusal of all.
 pub type Outcome = Result<Vec<Reply<'static>>, Refusal>;
 
-/// Why bytes are not an outcome.
+/// Why an outcome cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum OutcomeError {
-    /// They end too early, or go on after the end.
+    /// The bytes end too early, or continue after the end.
     #[error("unexpected length")]
     Length,
-    /// A later version wrote it.
+    /// The type is unknown, so a later version wrote the outcome.
     #[error("unknown type {0}")]
     Kind(u8),
     /// A reply cannot be read.
     #[error("{0}")]
-    Reply(#[from] commands::wire::WireError),
+    Reply(#[from] engine::wire::WireError),
 }
 
-/// A piece of large replies, as [`commands::wire::encode_pieces`] writes them: the length of all pieces, the offset of this one and the
+/// A piece of large replies, as [`engine::wire::encode_pieces`] writes them: the length of all pieces, the offset of this one and the
 /// memory of the replies, u64 each, then its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
@@ -65,7 +65,8 @@ impl Piece {
         self.offset.saturating_add(self.bytes.len() as u64) >= self.total
     }
 
-    /// Adds it to the earlier ones, and returns the outcome after the last. That is uncertain if one was lost or damaged.
+    /// Adds this piece to the earlier ones, and returns the outcome after the last. The outcome is uncertain if a piece was lost or
+    /// damaged.
     pub(crate) fn join(self, earlier: &mut Pieces) -> Option<Outcome> {
         if self.offset != earlier.bytes {
             return Some(Err(Refusal::Uncertain));
@@ -73,7 +74,7 @@ impl Piece {
         let is_last = self.is_last();
         earlier.bytes += self.bytes.len() as u64;
         earlier.all.push(self.bytes);
-        let decoded = is_last.then(|| commands::wire::decode_pieces(std::mem::take(earlier).all));
+        let decoded = is_last.then(|| engine::wire::decode_pieces(std::mem::take(earlier).all));
         decoded.map(|replies| replies.map_err(|_| Refusal::Uncertain))
     }
 }
@@ -87,10 +88,10 @@ pub(crate) fn encode(outcome: &Outcome, out: &mut Vec<u8>) {
 
 pub(crate) fn encode_replies(replies: &[Reply<'_>], out: &mut Vec<u8>) {
     out.push(0);
-    // No request has so many commands: each takes some bytes.
+    // The count fits, because the size of a request is limited and each command takes some bytes.
     out.extend_from_slice(&(replies.len() as u32).to_le_bytes());
     for reply in replies {
-        commands::wire::encode(reply, out);
+        engine::wire::encode(reply, out);
     }
 }
 
@@ -104,10 +105,10 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Outcome, OutcomeError> {
     };
     let (count, mut rest) = rest.split_first_chunk().ok_or(OutcomeError::Length)?;
     let count = u32::from_le_bytes(*count) as usize;
-    // Each takes a byte at the least, and much more memory than that.
+    // The count is untrusted, and a reply takes much more memory than its smallest encoding of one byte.
     let mut replies = Vec::with_capacity(count.min(rest.len()).min(AHEAD));
     for _ in 0..count {
-        replies.push(commands::wire::decode(&mut rest)?);
+        replies.push(engine::wire::decode(&mut rest)?);
     }
     if rest.is_empty() {
         Ok(Ok(replies))
@@ -116,5 +117,5 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Outcome, OutcomeError> {
     }
 }
 
-/// Memory is set aside for so many replies before any of them has been read.
+/// The most replies for which memory is reserved before they are decoded.
 const AHEAD: usize = 1024;

@@ -1,5 +1,5 @@
 use base::{Db, NodeId};
-use commands::Reply;
+use engine::Reply;
 use proptest::prelude::*;
 use shard::{Commands, Refusal};
 
@@ -12,7 +12,7 @@ const SHARD: ShardId = ShardId(7);
 fn some_commands() -> Commands {
     let mut commands = Commands::default();
     for call in [&[&b"set"[..], b"k", b"v"][..], &[b"get", b"k"]] {
-        let command = commands::by_name(call[0]).unwrap();
+        let command = engine::by_name(call[0]).unwrap();
         commands.push(command, Db::default(), call);
     }
     commands
@@ -47,10 +47,10 @@ fn payload() -> Vec<u8> {
     outbox.put(A, Kind::Control, |out| out.extend_from_slice(b"control"));
     outbox.put(A, Kind::Fetch, |_| {});
     outbox.put(A, Kind::Chunk, |out| out.extend_from_slice(b"chunk"));
-    let mut parcels = outbox.drain();
-    let parcel = parcels.next().unwrap();
-    assert!(parcels.next().is_none());
-    parcel.payload
+    let mut envelopes = outbox.drain();
+    let envelope = envelopes.next().unwrap();
+    assert!(envelopes.next().is_none());
+    envelope.payload
 }
 
 #[test]
@@ -129,11 +129,11 @@ fn nodes_get_payloads_of_their_own_with_the_forwards_in_them() {
         });
     }
     outbox.put_raft(NodeId(3), SHARD, Vec::new());
-    let parcels: Vec<_> = outbox
+    let envelopes: Vec<_> = outbox
         .drain()
-        .map(|parcel| (parcel.to, parcel.forwards))
+        .map(|envelope| (envelope.to, envelope.forwards))
         .collect();
-    assert_eq!(parcels, [(A, 3..8), (B, 4..5), (NodeId(3), 0..0)]);
+    assert_eq!(envelopes, [(A, 3..8), (B, 4..5), (NodeId(3), 0..0)]);
 }
 
 #[test]
@@ -145,8 +145,8 @@ fn a_payload_ends_once_it_is_large() {
             some_commands().encode(out);
         });
     }
-    let parcels: Vec<_> = outbox.drain().map(|parcel| parcel.forwards).collect();
-    assert_eq!(parcels, [0..1, 1..3]);
+    let envelopes: Vec<_> = outbox.drain().map(|envelope| envelope.forwards).collect();
+    assert_eq!(envelopes, [0..1, 1..3]);
 }
 
 #[test]
@@ -203,9 +203,10 @@ fn a_raft_message_with_a_tail_becomes_its_own_payload() {
         let tail = vec![0; size / 3];
         outbox.put_raft_with_tail(A, SHARD, vec![0; size - tail.len()], tail.into());
     }
-    let mut parcels: Vec<_> = outbox.drain().collect();
-    parcels.iter_mut().for_each(Parcel::join);
-    let size = |parcel: &Parcel| match items(&parcel.payload).unwrap().collect::<Vec<_>>()[..] {
+    let mut envelopes: Vec<_> = outbox.drain().collect();
+    envelopes.iter_mut().for_each(Envelope::join);
+    let size = |envelope: &Envelope| match items(&envelope.payload).unwrap().collect::<Vec<_>>()[..]
+    {
         [
             Ok(Item::Raft {
                 shard: SHARD,
@@ -214,31 +215,27 @@ fn a_raft_message_with_a_tail_becomes_its_own_payload() {
         ] => bytes.len(),
         _ => 0,
     };
-    assert_eq!(parcels.iter().map(size).collect::<Vec<_>>(), sizes);
+    assert_eq!(envelopes.iter().map(size).collect::<Vec<_>>(), sizes);
 }
 
 #[test]
 fn large_replies_go_in_pieces_that_no_queue_drops() {
     let large = vec![Reply::Bulk(vec![7; 5 << 20].into()), Reply::ONE];
-    let parcels = |format, is_owed| {
+    let envelopes = |is_owed| {
         let (mut outbox, origin) = (Outbox::default(), shard::Origin { node: A, id: 1 });
-        outbox.put_replies(origin, SHARD, large.clone(), is_owed, format);
+        outbox.put_replies(origin, SHARD, large.clone(), is_owed);
         outbox.drain().collect::<Vec<_>>()
     };
-    let message = |mut parcel: Parcel| {
-        parcel.join();
-        let item = items(&parcel.payload).unwrap().next().unwrap().unwrap();
+    let message = |mut envelope: Envelope| {
+        envelope.join();
+        let item = items(&envelope.payload).unwrap().next().unwrap().unwrap();
         item.for_shard(A).unwrap().unwrap().1
     };
     for is_owed in [false, true] {
-        let [whole] = <[_; 1]>::try_from(parcels(base::Format::V2, is_owed)).unwrap();
-        assert_eq!(whole.is_owed, is_owed);
-        assert!(matches!(message(whole), FromPeer::Forwarded { .. }));
-
         let mut pieces = Vec::new();
-        for parcel in parcels(base::Format::V3, is_owed) {
-            assert!(parcel.is_owed);
-            let FromPeer::Piece { piece, .. } = message(parcel) else {
+        for envelope in envelopes(is_owed) {
+            assert!(envelope.is_owed);
+            let FromPeer::Piece { piece, .. } = message(envelope) else {
                 panic!("it is a piece");
             };
             pieces.push(piece);
@@ -256,7 +253,7 @@ fn large_replies_go_in_pieces_that_no_queue_drops() {
 }
 
 #[test]
-fn refusals_and_news_of_blocked_commands_keep_their_bytes() {
+fn refusals_and_updates_of_blocked_commands_keep_their_bytes() {
     use crate::pins::{check, written};
 
     let refusals = [
@@ -276,21 +273,21 @@ fn refusals_and_news_of_blocked_commands_keep_their_bytes() {
         outcome::decode(bytes).ok().map(encode)
     });
 
-    let news = [
-        WaitNews::Begun,
-        WaitNews::Called { term: 7 },
-        WaitNews::Accepted {
+    let update = [
+        WaitUpdate::Begun,
+        WaitUpdate::Called { term: 7 },
+        WaitUpdate::Accepted {
             of: 8,
             last_term: 9,
         },
-        WaitNews::Over,
-        WaitNews::Queued,
-        WaitNews::Dropped,
-        WaitNews::Withdrawn,
+        WaitUpdate::Over,
+        WaitUpdate::Queued,
+        WaitUpdate::Dropped,
+        WaitUpdate::Withdrawn,
     ];
-    let encode = |news: WaitNews| written(|out| news.encode(out));
-    check("waits", news.map(encode), |bytes| {
-        WaitNews::decode(bytes).map(encode)
+    let encode = |update: WaitUpdate| written(|out| update.encode(out));
+    check("waits", update.map(encode), |bytes| {
+        WaitUpdate::decode(bytes).map(encode)
     });
 
     let inquiries = [

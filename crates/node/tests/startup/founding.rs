@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::{Db, ShardId};
-use meta::ClusterMap;
+use cluster_map::ClusterMap;
 use node::startup::{self, OpenError, Recovered};
 use wal::testing::{Fault, MemDisk, Operation};
 use wal::{Disk, Snapshots};

@@ -8,10 +8,10 @@ use std::time::Duration;
 use base::{Db, Format, Moment, Rng, ShardId, Timestamp};
 use keyspace::{Expiry, ShardState};
 use node::NodeMemory;
-use node::dispatch::Keyspaces;
+use node::snapshot::{Making, Step};
 use node::startup::{OpenError, RecoveredReplica};
+use node::tiering::Keyspaces;
 use node::tiering::{Compactor, Settings, Spiller, Tiering};
-use node::transfer::{Making, Step};
 use wal::testing::{Fault, MemDisk, Operation};
 use wal::{Body, Disk, SnapshotError, Snapshots, segment_path};
 

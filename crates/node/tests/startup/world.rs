@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterId, Db, Incarnation, Lineage, NodeId, ReplicaId, ShardId, Timestamp};
+use cluster_map::{ClusterMap, Founder, Member, Membership, Role};
 use keyspace::{Expiry, ShardState};
-use meta::{ClusterMap, Founder, Member, Membership, Role};
 use node::startup::{self, Dirs, OpenError, Recovered};
 use node::tiering::Settings;
 use shard::SnapshotMeta;
@@ -151,7 +151,7 @@ impl World {
             index: id.index,
             membership: Membership::new([sole, other]),
             map: None,
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
         };
         let mut keyspace = ShardState::new(3);
         let value = id.index.to_string();

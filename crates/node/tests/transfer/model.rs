@@ -140,7 +140,7 @@ impl Model {
                     heard = true;
                 }
                 Received::Failed { .. } => heard = true,
-                Received::NoRoom { .. } | Received::Verified { .. } | Received::Crowded(_) => {}
+                Received::NoSpace { .. } | Received::Verified { .. } | Received::Crowded(_) => {}
             }
         }
         if heard {

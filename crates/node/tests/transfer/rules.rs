@@ -333,13 +333,13 @@ fn a_full_disk_is_told_and_tried_again_later() {
     world.receiver_disk.set_free_bytes(Some(300_000));
     world.want(wanted(id(0, 10)));
     let began = world.now;
-    assert!(matches!(world.finish(), Received::NoRoom { .. }));
+    assert!(matches!(world.finish(), Received::NoSpace { .. }));
     assert_eq!(
         world.names().len(),
         1,
         "the unfinished file gave its room back"
     );
-    assert!(matches!(world.finish(), Received::NoRoom { .. }));
+    assert!(matches!(world.finish(), Received::NoSpace { .. }));
     assert!(world.now >= began + Duration::from_secs(1));
     world.receiver_disk.set_free_bytes(None);
     let received = world.finish();

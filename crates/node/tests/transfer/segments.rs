@@ -262,7 +262,7 @@ fn a_replica_is_given_up_only_if_that_makes_enough_room() {
         let writes = world.receiver_disk.count(Operation::Write);
         world.want(wanted(id(0, 20)));
         for _ in 0..3 {
-            assert!(matches!(world.finish(), Received::NoRoom { .. }));
+            assert!(matches!(world.finish(), Received::NoSpace { .. }));
         }
         assert_eq!(
             matches!(world.received.pop(), Some(Received::Crowded(_))),

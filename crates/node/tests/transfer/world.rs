@@ -6,10 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Db, NodeId, ReplicaId, ShardId, Timestamp};
+use cluster_map::Membership;
 use keyspace::{Expiry, ShardState, SnapshotLoader};
-use meta::Membership;
+use node::snapshot::Wanted;
 use node::tiering::{self, Tiering};
-use node::transfer::{Kind, Letter, Received, Receiver, Sender, Settings, Wanted};
+use node::transfer::{Kind, Letter, Received, Receiver, Sender, Settings};
 use shard::SnapshotMeta;
 use wal::testing::MemDisk;
 use wal::{SegmentRef, SnapshotError, SnapshotId, Snapshots};
@@ -345,7 +346,7 @@ pub(crate) fn expect_loaded(received: Received, expected: SnapshotId, keyspace: 
         }
         Received::Verified { .. } | Received::Crowded(_) => panic!("it is not loaded"),
         Received::Failed { error, .. } => panic!("{error}"),
-        Received::NoRoom { error, .. } => panic!("{error}"),
+        Received::NoSpace { error, .. } => panic!("{error}"),
     }
 }
 

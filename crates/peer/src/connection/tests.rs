@@ -204,7 +204,7 @@ async fn a_slow_link_does_not_look_dead_while_a_long_payload_crosses_it() {
                 Kind::NEXT_PART => came += frame.payload.len(),
                 Kind::PING => {
                     pings += 1;
-                    // What is framed ahead, a part and the pipe, at that speed.
+                    // The time to send the framed bytes, one part and the buffer of the pipe at that speed.
                     assert!(last_ping.elapsed() < Duration::from_secs(3));
                     last_ping = Instant::now();
                 }

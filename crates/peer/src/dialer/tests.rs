@@ -1,4 +1,4 @@
-//! What is decided by addresses, with sockets that nobody listens on.
+//! Tests of the decisions that depend on addresses alone, with ports that have no listener.
 
 use base::{Incarnation, Lineage, NodeId};
 use tokio::net::TcpListener;

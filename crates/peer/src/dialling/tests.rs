@@ -1,4 +1,4 @@
-//! Plans, one by one, with a hub that nobody is connected to.
+//! Tests of single plans, with a hub that has no connections.
 
 use base::{Incarnation, Lineage, Timestamp};
 

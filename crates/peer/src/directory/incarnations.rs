@@ -1,13 +1,12 @@
-//! The highest incarnation of each node that was seen or heard of. It outlives what else is known of the node: a
-//! folder that was brought back from a copy is as dangerous after its node was forgotten.
+//! The highest known incarnation of each node. It outlives the node's other data, because a data directory that was restored from a copy
+//! is just as dangerous after its node was forgotten.
 
 use std::collections::BTreeMap;
 
 use base::{Incarnation, Lineage, NodeId};
 use tracing::warn;
 
-/// How many are remembered, a quarter of them of nodes that only ever greeted: strangers cannot push out those of the
-/// cluster.
+/// The most nodes that are remembered. Nodes known only from a handshake get a quarter of this, so they cannot displace members.
 pub const INCARNATIONS_LIMIT: usize = 16 * 1024;
 
 #[derive(Debug, Default)]
@@ -16,20 +15,20 @@ pub(super) struct Incarnations(BTreeMap<NodeId, Known>);
 #[derive(Clone, Copy, Debug)]
 struct Known {
     highest: Incarnation,
-    /// Of whom that was.
+    /// The lineage of the process with that incarnation.
     lineage: Option<Lineage>,
-    /// The last mark that the cluster has noted, and with which incarnation.
+    /// The last lineage mark in the cluster map, with its incarnation.
     noted: Option<(u64, Incarnation)>,
 }
 
 impl Incarnations {
-    /// Takes in that a node has greeted.
+    /// Records the incarnation in a node's handshake.
     pub(super) fn seen(&mut self, node_id: NodeId, incarnation: Incarnation, lineage: Lineage) {
         let limit = INCARNATIONS_LIMIT / 4;
         self.raise(node_id, incarnation, Some(lineage), limit);
     }
 
-    /// Takes in what the cluster has noted.
+    /// Records the incarnation and mark that the cluster map has for a node.
     pub(super) fn told(&mut self, node_id: NodeId, incarnation: Incarnation, mark: u64) {
         if !self.raise(node_id, incarnation, None, INCARNATIONS_LIMIT) {
             warn!(node = %node_id, "not tracking the peer's incarnation: limit of {INCARNATIONS_LIMIT} reached");
@@ -39,7 +38,7 @@ impl Incarnations {
             && known.noted.is_none_or(|(_, before)| before <= incarnation)
         {
             known.noted = Some((mark, incarnation));
-            // An old copy came before that was known here: its starts do not count.
+            // An old copy connected before this mark was known here, so its incarnation does not count.
             if known
                 .lineage
                 .is_some_and(|seen| !seen.includes(mark, incarnation))
@@ -49,13 +48,13 @@ impl Incarnations {
         }
     }
 
-    /// Whether what the cluster has noted of a node, if anything, is of that lineage.
+    /// Whether that lineage includes the mark that the cluster map has for the node, if any.
     pub(super) fn are_of(&self, node_id: NodeId, lineage: &Lineage) -> bool {
         let noted = self.0.get(&node_id).and_then(|known| known.noted);
         noted.is_none_or(|(mark, incarnation)| lineage.includes(mark, incarnation))
     }
 
-    /// Whether there was room.
+    /// Raises a node's highest incarnation. Returns false if the node is new and the table has reached `limit`.
     fn raise(
         &mut self,
         node_id: NodeId,

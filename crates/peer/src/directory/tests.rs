@@ -206,7 +206,7 @@ fn a_later_start_takes_the_place_and_any_other_process_is_refused() {
     assert_eq!(refused(&mut peers, &copy), in_use);
     assert_eq!(refused(&mut peers, &greeting(9, 5)), too_old(5, 6));
     assert_eq!(peers.route(NodeId(9)), Some(C[2]));
-    // The same while nobody is there.
+    // The same while no process is connected.
     peers.remove(C[2]);
     assert_eq!(refused(&mut peers, &copy), in_use);
     assert_eq!(refused(&mut peers, &greeting(9, 5)), too_old(5, 6));
@@ -261,12 +261,12 @@ fn whoever_does_not_know_what_the_cluster_has_noted_is_an_old_copy() {
     let copy = Refusal::OldCopy { node_id: NodeId(9) };
     assert_eq!(refused(&mut peers, &of(5, 72, 70)), copy);
     assert_eq!(refused(&mut peers, &of(6, 72, 70)), copy);
-    // The folder itself, whether it has heard of that or not.
+    // The original data directory, whether or not it knows that the mark was recorded.
     assert_eq!(join(&mut peers, C[1], Dialled, &of(6, 71, 70)), CAME);
     peers.remove(C[1]);
     assert_eq!(join(&mut peers, C[2], Dialled, &of(7, 73, 71)), CAME);
     peers.remove(C[2]);
-    // One that came before that was known is hung up on, and its starts do not count.
+    // A copy that connected before the mark was known is disconnected, and its incarnation does not count.
     assert_eq!(join(&mut peers, C[3], Dialled, &of(9, 73, 71)), CAME);
     assert_eq!(peers.know(NodeId(9), Incarnation(7), 74), [C[3]]);
     peers.remove(C[3]);

@@ -30,7 +30,7 @@ fn greeting(side: Side, traits: &str) -> Greeting {
     let mut own = tests::greeting(1 + u64::from(side == Side::Accepted), side);
     own.cluster_id = traits.contains(['m', 'K', 'L']).then_some(ClusterId(7));
     if traits.contains('o') {
-        own.protocol = Version { major: 1, minor: 1 };
+        (own.protocol, own.version) = (Version { major: 1, minor: 1 }, "0.4.0".into());
     }
     own
 }

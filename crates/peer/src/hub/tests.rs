@@ -1,4 +1,4 @@
-//! The hub with connections that are nothing but their greetings.
+//! Tests of the hub, with connections that consist only of their handshakes.
 
 use base::Timestamp;
 
@@ -47,7 +47,7 @@ impl Node {
         }
     }
 
-    /// A connection of that side of this node on which `peer` greets, and, when it is so, confirms.
+    /// Opens a connection on which `peer` sends its handshake and, if requested, confirms.
     fn connect(&mut self, side: Side, peer: &LocalNode, confirms: bool) -> ConnectionId {
         let id = self.hub.open(side, &mut self.effects);
         let origin = origin(id, side);

@@ -41,7 +41,7 @@ fn session(side: Side, secret: Option<Secret>, connection: u64) -> Session {
     )
 }
 
-/// Hands bytes over; whoever is introduced is admitted.
+/// Passes bytes to a session, and admits any peer that it introduces.
 fn feed(session: &mut Session, bytes: &[u8]) -> Result<Vec<Input>, HangUp> {
     session.feed(bytes, NOW);
     let mut inputs = Vec::new();
@@ -54,7 +54,7 @@ fn feed(session: &mut Session, bytes: &[u8]) -> Result<Vec<Input>, HangUp> {
     Ok(inputs)
 }
 
-/// Has the two talk until one hangs up or both are greeted; with the reason, and whether it was the one that dialled.
+/// Runs the handshake until both sides are connected or one disconnects. Returns the reason, and whether that was the dialling side.
 fn talk(one: &mut Session, two: &mut Session) -> Result<(), (HangUp, bool)> {
     while !(one.is_greeted() && two.is_greeted()) {
         feed(two, &one.take_output()).map_err(|why| (why, false))?;
@@ -147,14 +147,14 @@ fn what_was_overheard_is_of_no_use() {
 #[test]
 fn a_greeting_without_a_proof_is_not_believed() {
     let secret = Some("a secret of the cluster");
-    // Of who dials: it is answered with the challenge alone.
+    // A dialling side is answered with the challenge alone.
     let mut two = side(Side::Accepted, secret, 9);
     let guess = side(Side::Dialled, Some("a guess"), 1).take_output();
     assert_eq!(feed(&mut two, &guess), Ok(vec![]));
     assert!(!two.is_admitted());
     let again = feed(&mut two, &guess);
     assert_eq!(again, Err(HangUp::Protocol("duplicate handshake")));
-    // Of who is dialled.
+    // The same for the accepting side.
     let mut one = side(Side::Dialled, secret, 1);
     let unproved = greeting(Side::Accepted, Some([7; NONCE_LEN]));
     let mut bytes = Vec::new();

@@ -66,7 +66,7 @@ fn frame(kind: Kind, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Both sides of a connection that is greeted at moment 0, and the first ping of the one that dialled answered.
+/// Both sides of a connection whose handshake and first ping have completed at time 0.
 fn greeted() -> (Session, Session) {
     let (mut one, mut two) = (dialled(1), accepted(2));
     feed(&mut two, &one.take_output(), at(0)).expect("a greeting");
@@ -77,7 +77,7 @@ fn greeted() -> (Session, Session) {
     (one, two)
 }
 
-/// What the other side says when it is told why this one hung up.
+/// The reason that the peer reports after receiving the farewell of this side.
 fn told(session: &mut Session, why: &HangUp, other: &mut Session) -> Result<Vec<Input>, HangUp> {
     assert!(session.farewell(why));
     feed(other, &session.take_output(), at(0))
@@ -172,6 +172,25 @@ fn newer_minor_versions_are_welcome() {
         feed(&mut two, &frame(Kind(99), b"a kind of 1.7"), at(0)),
         Ok(vec![Input::Confirmed])
     );
+}
+
+#[test]
+fn a_release_before_0_4_0_is_refused_with_the_step_to_take() {
+    for (minor, version) in [(0, "0.1.0"), (1, "0.1.0"), (1, "0.3.0"), (1, "0.4.0")] {
+        for (side, mut own) in [(Side::Dialled, accepted(2)), (Side::Accepted, dialled(2))] {
+            let other = Greeting {
+                protocol: Version { major: 1, minor },
+                version: version.into(),
+                ..greeting(1, side)
+            };
+            let outcome = feed(&mut own, &frame(Kind::GREETING, &other.encode()), at(0));
+            assert_eq!(outcome.is_ok(), version == "0.4.0", "{version}");
+            if let Err(why) = outcome {
+                let text = why.to_string();
+                assert!(text.contains(version) && text.contains("stop all nodes"));
+            }
+        }
+    }
 }
 
 #[test]
@@ -427,7 +446,7 @@ fn a_node_that_was_stopped_itself_does_not_blame_its_peers() {
         let now = at(millis);
         now.monotonic >= one.deadline() && one.tick(now).is_err()
     });
-    // It was heard at 0 and the next ping was due at 325: of the silence, 59.675 s do not count.
+    // The last bytes arrived at 0 and the next ping was due at 325: of the silence, 59.675 s do not count.
     assert_eq!(hung_up, Some(60_975));
 }
 
@@ -435,7 +454,7 @@ fn a_node_that_was_stopped_itself_does_not_blame_its_peers() {
 fn who_does_not_greet_in_time_is_hung_up_on() {
     for mut session in [dialled(1), accepted(2)] {
         assert_eq!(session.deadline(), GREETING_TIMEOUT);
-        // Bytes that are no greeting yet buy no time.
+        // An incomplete handshake does not extend the timeout.
         assert_eq!(feed(&mut session, &[0], at(1999)), Ok(vec![]));
         assert_eq!(session.tick(at(1999)), Ok(()));
         assert_eq!(
@@ -459,7 +478,7 @@ fn a_cluster_id_that_is_learned_later_is_told_once() {
         Ok(vec![Input::ClusterId(id)])
     );
 
-    // Between its greeting and the answer, the side that dialled has to add it afterwards.
+    // A cluster id that is set between the handshake and its answer must be sent as an update.
     let (mut one, mut two) = (dialled(1), accepted(2));
     feed(&mut two, &one.take_output(), at(0)).expect("a greeting");
     one.set_cluster_id(id).expect("nothing against it");

@@ -99,9 +99,14 @@ impl<'p> Listpack<'p> {
             }
             _ => return Err(CORRUPT),
         };
-        let is_minimal = !self.is_strict && { reader }.byte()? != 0;
-        let (tail, bytes) = tail(start.len() - reader.len(), is_minimal);
-        if reader.take(bytes)? != &tail[..bytes] {
+        let is_whole = match start.len() - reader.len() {
+            len @ ..0x80 => usize::from(reader.byte()?) == len,
+            len => {
+                let (tail, bytes) = tail(len, !self.is_strict && { reader }.byte()? != 0);
+                reader.take(bytes)? == &tail[..bytes]
+            }
+        };
+        if !is_whole {
             return Err(CORRUPT);
         }
         self.found += 1;
@@ -172,8 +177,13 @@ impl Builder {
                 self.bytes.extend_from_slice(bytes);
             }
         }
-        let (tail, bytes) = tail(self.bytes.len() - start, self.is_minimal);
-        self.bytes.extend_from_slice(&tail[..bytes]);
+        match self.bytes.len() - start {
+            len @ ..0x80 => self.bytes.push(len as u8),
+            len => {
+                let (tail, bytes) = tail(len, self.is_minimal);
+                self.bytes.extend_from_slice(&tail[..bytes]);
+            }
+        }
         self.count += 1;
     }
 

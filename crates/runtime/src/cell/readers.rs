@@ -1,7 +1,8 @@
-//! The threads that read cold values for the shards of a node.
+//! The threads that read *cold* values, which tiering has moved to disk, for the shards of a node. A *fetch* is one such read.
 //!
-//! A turn wakes one thread. While reads block, each thread that finds more in the queue wakes or starts another. While they come from
-//! a cache, one thread runs them in a row, which saves the wake-ups. The shards bound the bytes that they ask for.
+//! When a shard queues fetches, it wakes one thread. While reads block on the disk, each thread that finds more fetches in the queue wakes
+//! or starts another thread. While reads are served from a cache, one thread runs them in sequence, which saves the wake-ups. The queues
+//! need no limit, because each shard limits the bytes that it requests.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,35 +14,36 @@ use keyspace::tier::Fetch;
 use node::Outputs;
 use tracing::warn;
 
-/// The most reads at a time: 64,000 per second from a disk that takes a millisecond.
+/// The most concurrent reads. That allows 64,000 per second from a disk with a latency of one millisecond.
 const THREADS_MAX: usize = 64;
 const STACK_BYTES: usize = 256 << 10;
 /// An idle thread ends after this time, and its memory is released.
 const LINGER: Duration = Duration::from_secs(2);
-/// A read that takes less has not waited for the disk.
+/// A read that is faster than this has not waited for the disk.
 const QUICK: Duration = Duration::from_micros(25);
-/// After so many quick reads in a row, a thread takes that many at once.
+/// After this many consecutive quick reads, a thread runs up to this many fetches before it wakes their shard.
 const RUN: usize = 16;
 
-/// See the module.
+/// The pool of reader threads.
 pub(crate) struct Readers {
     state: Mutex<State>,
-    /// Has a shard take a turn.
+    /// Schedules a turn of a shard.
     wake: Box<dyn Fn(usize) + Send + Sync>,
 }
 
 #[derive(Default)]
 struct State {
-    /// The fetches for the log, which go first, and those for reads; each with its shard.
+    /// The fetches for log entries, which have priority, and those for read requests; each with its shard.
     queues: [VecDeque<(usize, Fetch)>; 2],
     threads: usize,
-    /// The last one is woken first, so that surplus threads end.
+    /// The idle threads. The last one is woken first, so that surplus threads time out.
     idle: Vec<Thread>,
     /// Whether a thread was woken and has not run yet.
     is_waking: bool,
-    /// The wake-ups that were put off meanwhile. They lapse when the queues are empty.
+    /// The number of requests for another thread that arrived while `is_waking` was set. Each thread that takes a fetch carries out one of
+    /// them, as long as more fetches are queued; the rest are dropped.
     owed: usize,
-    /// The quick reads since the last slow one.
+    /// The number of quick reads since the last slow one.
     quick: usize,
 }
 
@@ -59,7 +61,7 @@ impl Readers {
         })
     }
 
-    /// Takes the fetches of a shard's turn.
+    /// Queues the fetches of a shard's turn.
     #[inline(never)]
     pub(crate) fn submit(self: &Arc<Self>, shard: usize, out: &mut Outputs) {
         let mut state = lock(&self.state);
@@ -112,7 +114,7 @@ impl Readers {
             let mut state = lock(&self.state);
             state.quick = if is_quick { state.quick + 1 } else { 0 };
             run += 1;
-            // The thread that takes the shard's next fetch wakes it for both.
+            // If the next fetch is for the same shard, one wake-up after that fetch serves both.
             let defers = state.quick >= RUN
                 && run < RUN
                 && state.next_queue().is_some_and(|it| it[0].0 == shard);

@@ -1,7 +1,8 @@
-//! A shard's keyspace as the threads of a node share it.
+//! A shard's keyspace behind the lock that the threads of a node share.
 //!
-//! Invariant: the lock is held only briefly. A worker holds the keyspace itself instead: a second reference for long
-//! reads, which keeps writers out, or the only one for a long apply, which keeps readers out too. So no core waits for a job.
+//! Invariant: the lock is held only briefly, so no core waits for a *job*, which is a slow read or write on the shard's worker thread. The
+//! worker holds the keyspace's `Arc` instead of the lock. For a slow read it has a second reference, which excludes writers. For a *long
+//! apply*, the slow application of a log entry, the keyspace is *withdrawn*: the worker has the only reference, which excludes readers too.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,9 +13,9 @@ use keyspace::{Classes, Keyspace, Lookups, ShardState};
 
 pub(crate) struct SharedKeyspace {
     slot: RwLock<Slot>,
-    /// A thread has waited for the lock.
+    /// Whether a thread has had to wait for the lock.
     was_contended: AtomicBool,
-    /// The classes of notifications that writes collect.
+    /// The classes of keyspace notifications that writes must record, as the bits of `Classes`.
     notices: AtomicU32,
     /// The last results of [`SharedKeyspace::average_ttl_millis`].
     average_ttls: Mutex<PerDb<u64>>,
@@ -22,9 +23,9 @@ pub(crate) struct SharedKeyspace {
 
 enum Slot {
     Present(Arc<ShardState>),
-    /// An entry is partly applied.
+    /// An entry is partly applied, so the keyspace must not be read.
     Withdrawn {
-        /// Until it is lent to the worker.
+        /// `None` while the worker has the keyspace.
         keyspace: Option<Arc<ShardState>>,
         metrics: Box<KeyspaceMetrics>,
     },
@@ -48,43 +49,43 @@ impl Deref for KeyspaceGuard<'_> {
 /// The counters of one replica's keyspace.
 #[derive(Clone, Debug)]
 pub struct KeyspaceMetrics {
-    /// See [`ShardState::is_absent`].
+    /// Whether the state is only a placeholder, because the real one was dropped to make space for a received snapshot.
     pub is_absent: bool,
     /// The number of keys, by database.
     pub keys: PerDb<usize>,
     /// The number of keys with an expiry, by database.
     pub expiring: PerDb<usize>,
-    /// See [`keyspace::Keyspace::hashes_with_expiry`], by database.
+    /// The number of hashes that have a field with an expiry, by database.
     pub hashes_with_expiry: PerDb<usize>,
-    /// See [`ShardState::live_bytes`].
+    /// The memory to which `maxmemory` applies. It excludes `retained_bytes`.
     pub memory_used: usize,
-    /// See [`keyspace::Keyspace::retained_bytes`].
+    /// The memory of deleted or overwritten data that is kept for a snapshot, or is not freed yet.
     pub retained_bytes: usize,
-    /// See [`keyspace::indexes::Indexes::memory_bytes`].
+    /// The memory of the search indexes.
     pub index_bytes: usize,
-    /// See [`keyspace::Metrics::lookups`].
+    /// How often reads have found or missed a key.
     pub lookups: Lookups,
-    /// See [`keyspace::Events::expired_keys`].
+    /// The number of expired keys removed since the keyspace was created or loaded.
     pub expired_keys: u64,
-    /// See [`keyspace::Events::expired_fields`].
+    /// The number of expired hash fields removed since the keyspace was created or loaded.
     pub expired_fields: u64,
-    /// See [`keyspace::Metrics::evicted_keys`].
+    /// The number of keys evicted since the keyspace was created or loaded.
     pub evicted_keys: u64,
     /// The number of cached scripts.
     pub scripts: usize,
     /// The number of function libraries.
     pub libraries: usize,
-    /// See [`keyspace::Scripts::sizes`].
+    /// The memory of the cached scripts, and that of the function libraries.
     pub script_bytes: (usize, usize),
-    /// See [`keyspace::Metrics::script_calls`].
+    /// The statistics of the commands that scripts have called, for the scripts that this replica has run for its clients.
     pub script_calls: Arc<Mutex<keyspace::ScriptCalls>>,
-    /// See [`keyspace::Metrics::script_keys`].
+    /// Samples of the keys that those scripts have used.
     pub script_keys: Arc<base::usage::ShapeSampler>,
     /// Whether a snapshot is being written.
     pub snapshot_running: bool,
     /// The number of transactions that hold or await locks.
     pub lock_holders: usize,
-    /// The number of commits that another participant may not know yet.
+    /// The number of committed cross-shard transactions whose decision this shard still keeps, because another shard may not know it yet.
     pub decision_records: usize,
 }
 
@@ -127,12 +128,12 @@ impl SharedKeyspace {
         }
     }
 
-    /// Later writes collect notifications of these classes. A read that begins after this sees all earlier writes.
+    /// Makes later writes collect notifications of these classes. A read that begins after this call sees all earlier writes.
     pub(crate) fn want_notices(&self, classes: Classes) {
         self.notices.store(classes.bits(), Ordering::Release);
     }
 
-    /// The keyspace, up to date or not; `None` during a long apply.
+    /// Locks the keyspace for reading, whether or not it is current. Returns `None` during a long apply.
     #[inline]
     pub(crate) fn read(&self) -> Option<KeyspaceGuard<'_>> {
         let slot = self.read_slot();
@@ -164,7 +165,7 @@ impl SharedKeyspace {
         Some(result)
     }
 
-    /// The keyspace for a job, until [`SharedKeyspace::restore`].
+    /// Hands the keyspace to a job, until [`SharedKeyspace::restore`].
     pub(crate) fn lend(&self) -> Arc<ShardState> {
         match &mut *self.write_slot() {
             Slot::Present(keyspace) => Arc::clone(keyspace),
@@ -177,7 +178,7 @@ impl SharedKeyspace {
         self.write(|_| (), |()| false).is_none()
     }
 
-    /// Withdraws the keyspace for good. No turn may follow.
+    /// Withdraws the keyspace permanently. No turn may follow.
     pub(crate) fn close(&self) {
         self.write(|_| (), |()| true);
     }
@@ -187,7 +188,7 @@ impl SharedKeyspace {
         *self.write_slot() = Slot::Present(keyspace);
     }
 
-    /// Takes the keyspace back from a job, for the next job alone.
+    /// Takes the keyspace back from a job, but keeps it withdrawn, so that only the next job can use it.
     pub(crate) fn park(&self, returned: Arc<ShardState>) {
         let Slot::Withdrawn { keyspace, .. } = &mut *self.write_slot() else {
             unreachable!("it was withdrawn for the job");
@@ -195,7 +196,7 @@ impl SharedKeyspace {
         *keyspace = Some(returned);
     }
 
-    /// During a long apply, the values at its start.
+    /// The keyspace's metrics. During a long apply they are as of its start.
     pub(crate) fn metrics(&self) -> KeyspaceMetrics {
         match &*self.read_slot() {
             Slot::Present(keyspace) => KeyspaceMetrics::of(keyspace),
@@ -203,7 +204,8 @@ impl SharedKeyspace {
         }
     }
 
-    /// Samples many keys, so it is not among the metrics. During a long apply, the last result.
+    /// The average TTL in a database. It samples many keys, so it is not part of the metrics. During a long apply, returns the last
+    /// result.
     pub(crate) fn average_ttl_millis(&self, db: Db, now: Timestamp) -> u64 {
         if let Some(keyspace) = self.read() {
             let average = keyspace.average_ttl_millis(db, now.max(keyspace.stamp()));

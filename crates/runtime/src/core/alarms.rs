@@ -1,4 +1,4 @@
-//! When shards are to have a turn though nobody asks for one.
+//! Timers for the turns that shards have scheduled for themselves.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,8 +11,8 @@ use crate::clock::SystemClock;
 
 /// The alarms of one core, by the monotonic clock.
 ///
-/// Most are called off before their time, and to set a timer can cost a system call. So there is one timer, which is only ever
-/// brought forward, and may ring for nobody.
+/// Most alarms are cancelled before they are due, and setting a timer can cost a system call. So there is a single timer, which is only
+/// ever moved earlier, and which may fire when no alarm is due.
 pub(crate) struct Alarms {
     by_shard: BTreeMap<usize, Duration>,
     timer: Pin<Box<Sleep>>,
@@ -28,7 +28,7 @@ impl Alarms {
         }
     }
 
-    /// In the place of the one that the shard had.
+    /// Replaces the shard's alarm. `None` cancels it.
     pub(crate) fn set(&mut self, shard: usize, at: Option<Duration>) {
         match at {
             Some(at) => self.by_shard.insert(shard, at),
@@ -36,7 +36,7 @@ impl Alarms {
         };
     }
 
-    /// Waits until one may be due. Dropping the future loses nothing.
+    /// Waits until an alarm may be due. The future is cancel-safe.
     pub(crate) async fn ringing(&mut self) {
         let Some(&next) = self.by_shard.values().min() else {
             return std::future::pending().await;
@@ -50,7 +50,7 @@ impl Alarms {
         self.rings_at = None;
     }
 
-    /// The shards whose time has come.
+    /// Removes the alarms that are due, and returns their shards.
     pub(crate) fn take_due(&mut self) -> impl Iterator<Item = usize> {
         let now = SystemClock.monotonic();
         let due = self.by_shard.extract_if(.., move |_, at| *at <= now);

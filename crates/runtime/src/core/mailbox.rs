@@ -1,4 +1,4 @@
-//! How threads hand things to a core.
+//! The queue through which any thread sends messages to a core.
 
 use std::rc::Rc;
 use std::sync::Mutex;
@@ -9,16 +9,16 @@ use tokio::sync::Notify;
 
 use crate::{Core, Store};
 
-/// What a core is told.
+/// A message to a core.
 #[derive(Debug)]
 pub(crate) enum Message {
-    /// Answers for sessions of this core.
+    /// Responses for sessions of this core.
     Responses(Vec<Response>),
-    /// A shard that this core looks after has something to do.
+    /// The core should run a turn of that shard.
     Turn(usize),
-    /// The core is to return its free memory.
+    /// The core should return its free memory to the operating system.
     Purge(crate::memory::purge::Purge),
-    /// The core is to start a task.
+    /// The core should start a task.
     Spawn(Task),
 }
 
@@ -37,7 +37,7 @@ impl Store {
         self.spawn_beside(ShardId(0), task);
     }
 
-    /// The same on the core that looks after a shard.
+    /// Starts a task on the core that is assigned to the shard, from any thread.
     pub(crate) fn spawn_beside(
         &self,
         shard: ShardId,
@@ -51,7 +51,7 @@ impl Store {
     }
 }
 
-/// One core's queue of messages. Whoever puts one into an empty queue wakes the core, once.
+/// One core's queue of messages. Only a message that finds the queue empty wakes the core.
 #[derive(Debug, Default)]
 pub(crate) struct Mailbox {
     messages: Mutex<Vec<Message>>,
@@ -60,12 +60,12 @@ pub(crate) struct Mailbox {
 }
 
 impl Mailbox {
-    /// Puts a message in, from any thread.
+    /// Queues a message, from any thread.
     pub(crate) fn post(&self, message: Message) {
         self.post_all([message]);
     }
 
-    /// Puts messages in, which the core gets together.
+    /// Queues several messages, which the core receives together.
     pub(crate) fn post_all(&self, posted: impl IntoIterator<Item = Message>) {
         let are_first = {
             let mut messages = self.messages.lock().expect("no holder of this lock panics");

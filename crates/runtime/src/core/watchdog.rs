@@ -1,9 +1,10 @@
-//! The thread behind [`node::Watchdog`]. It probes the cores, and writes to the peers while one of them is stalled.
+//! The thread that drives [`node::Watchdog`]. It probes the cores. While a core is stalled by long work, it reports to the peers that
+//! this node is still alive.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use base::{Clock, Feature};
+use base::Clock;
 use node::dispatch::Driver;
 use node::wire::Outbox;
 use node::{CoreState, Watchdog};
@@ -16,17 +17,20 @@ thread_local! {
     static IS_EXCUSED: Arc<AtomicBool> = Arc::default();
 }
 
-/// Runs something whose waits count as work, such as those for the thread that delivers messages.
+/// Runs `work`. Meanwhile the watchdog reports this thread as `Working` even if it is blocked. This is for work that may block on the
+/// Pub/Sub delivery thread.
 pub(crate) fn as_work(work: impl FnOnce()) {
     IS_EXCUSED.with(|it| it.store(true, Ordering::Relaxed));
     work();
     IS_EXCUSED.with(|it| it.store(false, Ordering::Relaxed));
 }
 
-/// Shows whether a core takes new work. The first one answers at each tick, because timers and peers depend on it.
+/// Detects whether a core still takes new work: the watchdog sets `is_pending`, and the core clears it. Other cores clear it whenever they
+/// wake up. The first core does so only in `Store::tick`, because timers and peers depend on that call, so a missed tick must count as a
+/// stall.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    /// With its [`IS_EXCUSED`].
+    /// The core's thread, with that thread's [`IS_EXCUSED`] flag.
     thread: OnceLock<(Thread, Arc<AtomicBool>)>,
     is_pending: AtomicBool,
 }
@@ -51,9 +55,7 @@ pub(crate) fn start(store: &Arc<Store>) {
             std::thread::sleep(heartbeat);
             let Some(store) = store.upgrade() else { return };
             let cores = Vec::from_iter((0..store.active_cores()).map(|core| probe(&store, core)));
-            if watchdog.must_report(SystemClock.monotonic(), &cores)
-                && store.format().has(Feature::StallReports)
-            {
+            if watchdog.must_report(SystemClock.monotonic(), &cores) {
                 report(&store);
             }
         }

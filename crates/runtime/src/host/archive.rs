@@ -1,10 +1,10 @@
-//! A core as the [`ArchiveHost`] of its node.
+//! Implements [`ArchiveHost`], which the continuous backup needs, for a [`Core`].
 
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{ClusterId, Format, ShardId};
+use base::ShardId;
 use coordinator::Replicas;
 use coordinator::archive::{self, ArchiveHost, Schedule};
 use keyspace::LogPosition;
@@ -12,13 +12,13 @@ use node::{ArchiveStatus, ControlInput, LogError, Order, StoredEntry};
 
 use crate::{Core, Store};
 
-pub(crate) type Archive = archive::Archive<objects::Store>;
+pub(crate) type Archive = archive::Archive<backup_store::Store>;
 
 impl Store {
-    /// Turns the continuous backup on, before the cores start. `url` names the store.
+    /// Turns the continuous backup on. Call it before the cores start. `url` names the backup store.
     pub fn set_archive(
         &self,
-        objects: objects::Store,
+        objects: backup_store::Store,
         url: String,
         retention_hours: u32,
         interval: Duration,
@@ -28,21 +28,16 @@ impl Store {
     }
 }
 
-/// Runs the continuous backup for ever, on one core of the node.
+/// Runs the continuous backup forever. One core of the node runs this task.
 pub async fn run_archiver(core: Rc<Core>) {
     archive::run(&*core, core.random()).await;
 }
 
 impl ArchiveHost for Core {
-    type Objects = objects::Store;
+    type Objects = backup_store::Store;
 
     fn archive(&self) -> Option<&Archive> {
         self.store().archive.get()
-    }
-
-    fn cluster(&self) -> Option<(ClusterId, Format)> {
-        let id = self.store().traffic.helm.get()?.view().borrow().id?;
-        (self.shards() > 0).then(|| (id, self.format()))
     }
 
     async fn read_log(
@@ -54,7 +49,7 @@ impl ArchiveHost for Core {
     ) -> Result<Vec<StoredEntry>, LogError> {
         let store = Arc::clone(self.store());
         let read = move || node::read_committed(&mut store.driver(), shard, (after, last), bytes);
-        // It fails only while the node stops.
+        // The blocking task fails only while the node stops.
         (tokio::task::spawn_blocking(read).await).unwrap_or(Err(LogError::Lags))
     }
 
@@ -64,7 +59,7 @@ impl ArchiveHost for Core {
 
     fn show_archive(&self, status: ArchiveStatus) {
         if let Some(helm) = self.store().traffic.helm.get() {
-            helm.tell(ControlInput::Archive(status));
+            helm.send(ControlInput::Archive(status));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The connections, timers and threads behind [`coordinator::calls`].
+//! The connections, timers and threads for the calls between nodes ([`coordinator::calls`]).
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -12,7 +12,7 @@ use node::wire::{Item, Kind, Outbox};
 
 use crate::{Store, SystemClock};
 
-/// Turns a question about clients into its answer.
+/// Answers another node's query about this node's clients.
 pub(crate) type Answerer = Box<dyn Fn(Message<'_>) -> Vec<u8> + Send + Sync>;
 
 pub(crate) struct StoreLink(pub(crate) Weak<Store>);
@@ -41,7 +41,8 @@ impl Link for StoreLink {
 }
 
 impl Store {
-    /// Sets the function that answers questions about clients, before there are peers. See [`Pace`] for its thread.
+    /// Sets the function that answers other nodes' queries about clients. Call it before peers connect. [`Pace`] decides which thread
+    /// runs it.
     pub fn set_answerer(&self, answer: impl Fn(Message<'_>) -> Vec<u8> + Send + Sync + 'static) {
         if self.answerer.set(Box::new(answer)).is_err() {
             tracing::debug!("a call handler is already registered");
@@ -64,12 +65,12 @@ impl Store {
         self.known.is_alone() && !self.has_peers()
     }
 
-    /// See [`Endpoint::broadcast`](coordinator::calls::Endpoint::broadcast).
+    /// Sends an encoded `Message` to all connected nodes, even if the future is dropped. Resolves to the answers that arrive in time.
     pub fn broadcast(&self, message: &[u8]) -> impl Future<Output = Vec<Vec<u8>>> + use<> {
         self.calls.broadcast(message)
     }
 
-    /// See [`Endpoint::ask_all`](coordinator::calls::Endpoint::ask_all).
+    /// As `broadcast`, but fails if a node does not answer in time. A node whose connection is lost counts as down, and is skipped.
     pub fn ask_all(
         &self,
         message: &[u8],
@@ -87,7 +88,9 @@ impl Store {
             tokio::task::spawn_blocking(answer);
         } else {
             let shard = request.read_shard().unwrap_or(ShardId(0));
-            self.spawn_beside(shard, async move |core| request.serve(core).await);
+            self.spawn_beside(shard, async move |core| {
+                coordinator::serve_call(request, core).await;
+            });
         }
     }
 

@@ -1,4 +1,5 @@
-//! The files of [`coordinator::capture`], and blocking access to it for the thread of an export.
+//! The snapshot files of a *capture* ([`coordinator::capture`]), which is a consistent set of snapshots of all shards. Also gives the
+//! thread of an export blocking access to them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -6,7 +7,7 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use base::{Feature, NodeId, ShardId, lock};
+use base::{NodeId, ShardId, lock};
 use coordinator::Replicas;
 use coordinator::capture::{CaptureError, FileId, Files, Snapshot, capture};
 use coordinator::message::Capture;
@@ -22,18 +23,18 @@ use crate::{Core, SnapshotFailure, Store};
 pub const CAPTURES_MAX: usize = 4;
 
 const CHUNK_BYTES: u64 = SnapshotReader::<RealDisk>::CHUNK_BYTES as u64;
-/// A reader that seeks back by less than so many chunks does not fetch them again.
+/// The number of chunks that are cached, so that a reader which seeks back a little does not fetch them again.
 const CACHED_CHUNKS: usize = 4;
 const KEEPALIVE: Duration = Duration::from_secs(1);
-/// How often a replica that writes the snapshot of another capture is checked.
+/// The polling interval while a replica is still writing the snapshot of another capture.
 const PIN_POLL: Duration = Duration::from_millis(20);
 const CLOSED: &str = "the snapshot was closed when the connection was lost";
 
-/// The files that this node keeps open for any node.
+/// The snapshot files that this node keeps open for captures, its own or those of other nodes.
 pub(crate) type OpenFiles = Mutex<BTreeMap<FileId, File>>;
 
 pub(crate) enum File {
-    /// Nothing has begun, or a task waits for the snapshot.
+    /// The snapshot has not begun, or `open` has taken the `Pin` and is waiting for the snapshot to finish.
     Pending,
     Pinned(Pin),
     Open(Arc<Mutex<PlainFile<RealDisk>>>),
@@ -50,7 +51,8 @@ impl Files for Core {
     fn create(&self, file @ (node, _): FileId) {
         let mut files = lock(&self.store().files);
         let mut open = files.range((node, 0)..=(node, u64::MAX));
-        // Only closes that were lost can lead to this many.
+        // A node holds at most `CAPTURES_MAX` captures, with one file per shard each. If it has more files open here, its close requests
+        // were lost, so drop the oldest file.
         if let Some((&oldest, _)) = open.nth_back(CAPTURES_MAX * self.store().shards()) {
             files.remove(&oldest);
         }
@@ -103,7 +105,8 @@ impl Files for Core {
     }
 
     fn close(&self, file: FileId) {
-        // A pin is dropped at once, because the next attempt of the same capture must be able to replace the snapshot.
+        // A `File::Pinned` is dropped right here. Its pin keeps the snapshot from being replaced, and a retry of the capture must be able
+        // to replace it.
         if let Some(File::Open(reader)) = lock(&self.store().files).remove(&file) {
             // Closing a file that was deleted meanwhile frees its blocks, which takes time.
             tokio::task::spawn_blocking(move || drop(reader));
@@ -112,7 +115,8 @@ impl Files for Core {
 }
 
 impl Store {
-    /// Closes the files of a node, once the requests that it has sent have begun.
+    /// Closes the files that are open for `node`. This runs as a task on the first core, so that it comes after the requests from that node
+    /// which are already queued there.
     pub(crate) fn close_files(&self, node: NodeId) {
         self.spawn_on_core(async move |core| {
             let files = Vec::from_iter(lock(&core.store().files).keys().copied());
@@ -120,12 +124,12 @@ impl Store {
         });
     }
 
-    /// Does nothing if the file was closed.
+    /// Replaces the state of a file, and returns the previous one. Does nothing if the file was closed.
     fn replace_file(&self, file: FileId, state: File) -> Option<File> {
         Some(std::mem::replace(lock(&self.files).get_mut(&file)?, state))
     }
 
-    /// Blocks.
+    /// Reads a chunk of an open file. Blocks on the disk.
     fn read_chunk(&self, file: FileId, chunk: u64) -> Capture {
         let reader = match lock(&self.files).get(&file) {
             Some(File::Open(reader)) => Arc::clone(reader),
@@ -141,16 +145,13 @@ impl Store {
     /// cancels.
     ///
     /// # Errors
-    /// [`CaptureError`].
+    /// [`CaptureError`] if the capture fails or is cancelled.
     pub fn capture(
         &self,
         keepalive: &dyn Fn() -> bool,
     ) -> Result<Vec<CapturedShard<'_>>, CaptureError> {
         if self.shards() == 0 {
             return Err(CaptureError::Unavailable(self.why_not()));
-        }
-        if self.format().lacks(Feature::Capture) {
-            return Err(CaptureError::OldFormat);
         }
         let timers = Builder::new_current_thread().enable_time().build();
         let timers = Rc::new(timers.map_err(|it| CaptureError::Unavailable(it.to_string()))?);
@@ -180,7 +181,7 @@ impl Store {
 pub struct CapturedShard<'s> {
     store: &'s Store,
     timers: Rc<Runtime>,
-    /// Its shard and log index.
+    /// The snapshot's shard, node and log index.
     pub snapshot: Snapshot,
     position: u64,
     /// The last chunks that were fetched, with their numbers.
@@ -188,7 +189,7 @@ pub struct CapturedShard<'s> {
 }
 
 impl<'s> CapturedShard<'s> {
-    /// Skips the snapshot's header. What follows is for [`keyspace::scan_snapshot`].
+    /// Skips the snapshot's header, and returns a reader of the rest for [`keyspace::scan_snapshot`].
     ///
     /// # Errors
     /// The file cannot be read.

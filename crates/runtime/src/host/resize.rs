@@ -2,17 +2,17 @@
 
 use std::rc::Rc;
 
+use base::Prefix;
 use base::usage::{StemSizes, Usage};
-use base::{Feature, Prefix};
+use cluster_map::Task;
 use coordinator::Replicas;
 use coordinator::moves::Pace;
 use coordinator::resize::{RETRY, measure, run_task};
-use meta::Task;
 use node::ControlInput;
 
 use crate::{Core, Store};
 
-/// Runs the tasks of resizes, and measures the data for them, while this node leads shard 0, until the node stops.
+/// While this node leads shard 0, runs the tasks of resizes and measures the data for them. Returns when the node stops.
 pub async fn run_resizes(core: Rc<Core>) {
     let helm = loop {
         match core.store().traffic.helm.get() {
@@ -36,8 +36,8 @@ pub async fn run_resizes(core: Rc<Core>) {
             return;
         };
         let Some(task) = task else {
-            helm.tell(ControlInput::Measured(core.measure(&[]).await.ok()));
-            // The view shows the answer only after the control has taken it.
+            helm.send(ControlInput::Measured(core.measure(&[]).await.ok()));
+            // Pause, so as not to measure again at once: `wants_sizes` stays set until the control task has processed the measurement.
             tokio::time::sleep(RETRY).await;
             continue;
         };
@@ -45,7 +45,7 @@ pub async fn run_resizes(core: Rc<Core>) {
         let outcome = run_task(&*core, (task, &keys, &slots), &settings, seed, &mut pace).await;
         done = outcome.is_ok().then_some(task);
         let number = task.number;
-        helm.tell(ControlInput::TaskDone { number, outcome });
+        helm.send(ControlInput::TaskDone { number, outcome });
         if done.is_none() {
             tokio::time::sleep(RETRY).await;
         }
@@ -53,7 +53,8 @@ pub async fn run_resizes(core: Rc<Core>) {
 }
 
 impl Core {
-    /// The estimated size of each slot's data, and from format 3 on that of each stem, of each family or rule, and of these prefixes.
+    /// Estimates the data size of each slot, of each key stem (common prefix), of each key family or
+    /// placement rule, and of `prefixes`.
     ///
     /// # Errors
     /// An error for the client, with its code.
@@ -61,24 +62,20 @@ impl Core {
         let slots = self.slot_map();
         let mut families: Vec<_> = slots.families().chain(prefixes.iter().copied()).collect();
         if let Some(helm) = self.store().traffic.helm.get() {
-            // A rule has no plane until its keys move.
+            // The slot map does not list a rule's prefix until its keys move.
             families.extend(helm.view().borrow().rules.iter().map(|(prefix, _)| prefix));
         }
-        let families = self
-            .format()
-            .has(Feature::Families)
-            .then_some(&families[..]);
-        (measure(self, slots.shards(), families).await).map_err(|why| {
+        (measure(self, slots.shards(), &families).await).map_err(|why| {
             format!("CLUSTERDOWN cannot measure the slots: {why}; nothing was changed")
         })
     }
 }
 
 impl Store {
-    /// Has the status show for a while that these requests keep spanning shards.
+    /// Reports a pattern of requests that keeps spanning shards. The cluster status shows it for a while.
     pub fn note_spanning(&self, usage: Usage) {
         if let Some(helm) = self.traffic.helm.get() {
-            helm.tell(ControlInput::Spanning(usage));
+            helm.send(ControlInput::Spanning(usage));
         }
     }
 }

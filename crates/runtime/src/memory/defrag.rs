@@ -1,6 +1,8 @@
 //! The thread that moves data out of sparse allocator pages, so that a [purge](super::purge) can return them.
 //!
 //! A pass walks all keyspaces twice, in short steps: first for a [`Census`], then to move the blocks of the sparsest pages.
+//!
+//! The *waste* is the free space in sparse pages. The *surplus* is all resident memory beyond the data, including that waste.
 
 mod census;
 mod schedule;
@@ -22,29 +24,32 @@ use super::purge::{Purge, Purges};
 use crate::store::{Running, Store};
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// A step holds a keyspace for this long, and reads the clock after each so many visits.
+/// A step locks a keyspace for this long. It reads the clock after every [`VISITS`] visited items.
 const STEP: Duration = Duration::from_micros(500);
 const VISITS: usize = 1024;
-/// While writes outrun it, it needs about as much of the keyspace's time as they get.
+/// Replaces `STEP` while writes fragment memory faster than the pass compacts it. To keep up, the pass must then hold the keyspace for
+/// about as long as the writes do.
 const LONG_STEP: Duration = Duration::from_millis(3);
-/// A pass waits this often and long for its purge, which a slow job delays.
+/// A pass polls this many times, every [`PURGE_POLL`], for the end of its purge. A slow job can delay that purge.
 const PURGE_POLLS: u32 = 200;
 const PURGE_POLL: Duration = Duration::from_millis(5);
-/// Writes can hide the gain of a pass. Only so many in a row without any show that moving does not help.
+/// Concurrent writes can raise the surplus by as much as a pass lowers it. So the thread backs off only after this many consecutive passes
+/// have moved data without lowering the surplus.
 const SETBACKS_MAX: u32 = 8;
-/// A pass that begins so soon after one that has moved data expects the same writes, and speeds up with them from its start.
+/// If a pass begins within this time after one that moved data, the writes that fragmented memory are probably still going on. Such a pass
+/// may use `LONG_STEP` even during its census.
 const RECENT: Duration = Duration::from_secs(5);
-/// Less waste is never worth a pass: the last page of each size class is sparse anyway.
+/// Less waste than this is never worth a pass: the last page of each size class is sparse anyway.
 const THRESHOLD_BYTES_MIN: usize = 4 << 20;
 
 /// When and how fast a node defragments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DefragSettings {
-    /// Less waste is ignored.
+    /// Waste below this size is ignored.
     pub ignore_bytes: usize,
-    /// So is less than this percentage of the data.
+    /// Waste below this percentage of the data is ignored too.
     pub ignore_percent: usize,
-    /// The share of one core that a pass takes: usually, and while writes fragment more than it compacts.
+    /// The percentage of one core that a pass uses: normally, and while writes fragment memory faster than the pass compacts it.
     pub cpu_percent: [u32; 2],
 }
 
@@ -53,13 +58,13 @@ pub struct DefragSettings {
 pub struct DefragStats {
     /// The start of the current pass.
     pub running_since: Option<Instant>,
-    /// The share of one core that it takes now.
+    /// The percentage of one core that the current pass uses.
     pub cpu_percent: u32,
     /// The duration of the finished passes.
     pub time: Duration,
-    /// The allocations that were moved.
+    /// The number of allocations that were moved.
     pub hits: u64,
-    /// Those that were left in place while others moved.
+    /// The number of allocations that were left in place by passes that moved others.
     pub misses: u64,
 }
 
@@ -71,7 +76,7 @@ pub struct Defragmenter {
 }
 
 impl Defragmenter {
-    /// `None` turns it off, and ends the current pass.
+    /// Changes the settings. `None` turns defragmentation off, and ends the current pass.
     pub fn configure(&self, settings: Option<DefragSettings>) {
         *lock(&self.settings) = settings;
     }
@@ -81,7 +86,7 @@ impl Defragmenter {
         *lock(&self.stats)
     }
 
-    /// Counts from zero.
+    /// Resets the counters to zero.
     pub fn reset_stats(&self) {
         let mut stats = lock(&self.stats);
         (stats.time, stats.hits, stats.misses) = Default::default();
@@ -101,7 +106,7 @@ impl Defragmenter {
 
 fn serve(store: &Weak<Store>, purges: &Purges) {
     let (mut schedule, mut known, origin) = (Schedule::default(), None, Instant::now());
-    // The memory before the first of several passes in a row.
+    // While passes follow each other without a pause: the `Sample` from before the first of them.
     let mut series = None;
     let (mut setbacks, mut moved_at) = (0, None);
     loop {
@@ -179,7 +184,10 @@ impl Pass<'_> {
         }
     }
 
-    /// Returns whether it has lowered the surplus; `None` if it has moved nothing.
+    /// Runs a pass. Returns whether it has lowered the surplus; `None` if it has moved nothing.
+    ///
+    /// `start` is the sample from just before this pass, and `series` the one from before a run of consecutive passes. If the process grows
+    /// beyond them, the pass speeds up.
     fn run(&self, series: Option<Sample>, start: Sample) -> Option<bool> {
         let mut census = Census::default();
         let is_outrun = || series.is_some_and(|it| self.sample().has_outrun(it, 0));
@@ -223,7 +231,8 @@ impl Pass<'_> {
         Some(after.surplus_bytes + plan.gain_bytes / 4 < before.surplus_bytes)
     }
 
-    /// Returns false if a change of the settings has ended it early.
+    /// Visits all allocations of all keyspaces, and moves those that `pick` selects. Returns false if a change of the settings has ended
+    /// the walk early.
     fn walk(&self, is_outrun: &dyn Fn() -> bool, pick: Pick<'_>) -> bool {
         let [least, most] = self.settings.cpu_percent.map(|it| it.clamp(1, 99));
         for cell in self.running.cells.iter() {
@@ -237,22 +246,23 @@ impl Pass<'_> {
                     false => (least.min(most), STEP),
                 };
                 lock(&self.store.defrag.stats).cpu_percent = percent;
-                let cpu = cpu_time();
+                let (started, cpu) = (Instant::now(), cpu_time());
                 cell.with_keyspace(&self.running.log, |state| {
                     let until = Instant::now() + step;
                     while !is_done && Instant::now() < until {
                         is_done = state.defrag(&mut cursor, VISITS, pick);
                     }
                 });
-                self.purges
-                    .serve_for((cpu_time() - cpu) * (100 - percent) / percent);
+                // The time spent waiting for the lock or a CPU counts as part of the pause, or a busy machine would get less than `percent`.
+                let period = (cpu_time() - cpu) * 100 / percent;
+                (self.purges).serve_for(period.saturating_sub(started.elapsed()));
             }
         }
         true
     }
 }
 
-/// Runs `work` on a new heap. The thread's own would refill the sparse pages that it has from earlier passes.
+/// Runs `work` on a new heap. The thread's own heap would refill the sparse pages that it has from earlier passes.
 #[allow(unsafe_code)]
 fn in_new_pages(work: impl FnOnce()) {
     unsafe extern "C" {

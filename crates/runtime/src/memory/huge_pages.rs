@@ -1,21 +1,24 @@
 //! Allows transparent huge pages unless the process is small, fragmented or near its limit.
 //!
-//! They speed up lookups and large values. But each thread's first allocation would take 2 MiB, and the kernel would refill the holes that a
-//! [purge](super::purge) has left. The allocator takes those for returned, so no later purge frees them.
+//! Huge pages speed up lookups and large values, but cost memory in two ways. Each thread's first allocation takes 2 MiB. And when the
+//! kernel merges small pages into a huge one, it makes the gaps that a [purge](super::purge) has returned resident again. The allocator
+//! still considers those gaps returned, so no later purge frees them.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::{NEAR_BYTES, Usage};
+use node::ProcessUsage;
 
-/// A smaller process gains little from them.
+use super::NEAR_BYTES;
+
+/// A process below this size gains little from huge pages.
 const RESIDENT_BYTES_MIN: usize = 48 << 20;
-/// Memory is dense up to this much and a quarter of the data beyond the data.
+/// Memory counts as dense while the resident size is at most 1.25 times the data, plus this much.
 const SLACK_BYTES: usize = 40 << 20;
 
 /// False if the process was started without huge pages.
 static IS_MANAGED: AtomicBool = AtomicBool::new(false);
 
-/// From a pass of defragmentation until memory is dense.
+/// Set by a defragmentation pass, and cleared once memory is dense.
 static IS_FRAGMENTED: AtomicBool = AtomicBool::new(false);
 
 /// Turns huge pages off until a node has grown. Call it before any thread starts.
@@ -37,14 +40,14 @@ pub(crate) fn allow(is_allowed: bool) {
     }
 }
 
-/// Sparse pages are about to be freed.
+/// Turns huge pages off, because sparse pages are about to be freed.
 pub(super) fn note_fragmented() {
     IS_FRAGMENTED.store(true, Relaxed);
     allow(false);
 }
 
-/// Takes a measurement of the process, whose data has that size.
-pub(super) fn follow(usage: Usage, data_bytes: usize) {
+/// Turns huge pages on or off, according to a new measurement of the process and the size of its data.
+pub(super) fn follow(usage: ProcessUsage, data_bytes: usize) {
     let dense_bytes = data_bytes + data_bytes / 4 + SLACK_BYTES;
     let resident = usage.resident_bytes as usize;
     IS_FRAGMENTED.fetch_and(resident > dense_bytes, Relaxed);

@@ -9,9 +9,9 @@ use crate::store::Store;
 /// The tightest limit on the resident memory of this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MemoryLimit {
-    /// The limit.
+    /// The limit in bytes.
     pub bytes: u64,
-    /// Its origin: `cgroup`, `rlimit` or `ram`.
+    /// The source of the limit: `cgroup`, `rlimit` or `ram`.
     pub source: &'static str,
 }
 
@@ -30,7 +30,8 @@ impl MemoryLimit {
 }
 
 impl Store {
-    /// The limit on this node's data that applies without `maxmemory`: the lowest of the shards that have a replica here.
+    /// The limit on this node's data that applies without `maxmemory`. Each shard derives such a limit from the memory of its nodes, and
+    /// this is the lowest among the shards that have a replica here.
     pub fn memory_guard_bytes(&self) -> Option<usize> {
         let cells = self.running()?.cells.iter();
         cells
@@ -40,7 +41,8 @@ impl Store {
     }
 }
 
-/// The limit of the address space, if it is so low that the process uses the system's allocator. It does not allocate.
+/// The limit of the address space, if it is so low that the process uses the system's allocator instead of mimalloc. This function does not
+/// allocate, so the global allocator may call it.
 pub fn small_address_space() -> Option<u64> {
     address_limit_bytes().filter(|bytes| *bytes <= 16 << 30)
 }

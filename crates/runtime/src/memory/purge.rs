@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use mimalloc as _;
 use tokio::sync::mpsc;
 
-use super::{SHORT_BYTES, resident_bytes};
+use super::resident_bytes;
 use crate::core::mailbox::Message;
 use crate::snapshots::transfers::Job;
 use crate::store::Store;
@@ -24,13 +24,14 @@ unsafe extern "C" {
     safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
 }
 
-/// Resident memory beyond the data, an eighth of it and this much is worth a purge.
+/// A purge is due if the resident memory is more than nine eighths of the data's size plus this much.
 const SLACK_BYTES: usize = 32 << 20;
 /// The time between full purges while there is such a surplus.
 const FULL_EVERY: Duration = Duration::from_secs(5);
-/// The same while the process is near its limit.
+/// The time between full purges while the process is near its limit.
 const FULL_EVERY_IF_SHORT: Duration = Duration::from_millis(500);
-/// For this long after the data shrank, each tick collects, so that no single purge stalls a core.
+/// For this long after the data has shrunk, each tick does a partial purge (`collect_some`). That spreads the work, so that no single full
+/// purge (`collect_all`) stalls a core.
 const FOLLOW_FOR: Duration = Duration::from_secs(10);
 
 /// Returns those free pages of the calling thread's heap that are cheap to find.
@@ -43,12 +44,12 @@ pub(crate) fn collect_all() {
     mi_collect(true);
     // The first pass only schedules the release of the pages that it frees.
     mi_collect(true);
-    // With a small address space, the system's allocator has the data.
+    // With a small address space, the data is in the system's allocator instead of mimalloc.
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     malloc_trim(0);
 }
 
-/// A request to one thread.
+/// Asks one thread to return its free memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Purge {
     is_full: bool,
@@ -69,7 +70,7 @@ impl Purge {
         }
     }
 
-    /// Sends a full purge. The channel closes when it is done.
+    /// Passes a full purge to `send`. The returned channel closes once every thread that received the purge has run it.
     pub(super) fn track(send: impl FnOnce(Purge)) -> mpsc::Receiver<()> {
         let (done, all_done) = mpsc::channel(1);
         send(Purge::new(true, Some(done)));
@@ -81,7 +82,7 @@ impl Purge {
     }
 }
 
-/// The requests to a thread that has no other mailbox.
+/// The purge requests for a thread that has no other mailbox.
 pub struct Purges(std::sync::mpsc::Receiver<Purge>);
 
 impl Purges {
@@ -97,7 +98,7 @@ impl Purges {
     }
 }
 
-/// Decides when a node purges by itself.
+/// Decides when a node purges its memory automatically.
 #[derive(Default)]
 pub(crate) struct Purger {
     used_bytes: usize,
@@ -114,7 +115,7 @@ impl Purger {
             self.follow_until = now + FOLLOW_FOR;
         }
         let interval = match store.running() {
-            Some(running) if !running.monitor.latest().has_free(SHORT_BYTES) => FULL_EVERY_IF_SHORT,
+            Some(running) if running.monitor.latest().is_short() => FULL_EVERY_IF_SHORT,
             _ => FULL_EVERY,
         };
         let is_full = now >= self.last_full + interval;
@@ -130,14 +131,14 @@ impl Purger {
 }
 
 impl Store {
-    /// Has all later purges visit one more thread.
+    /// Includes one more thread in all later purges. That thread must serve the returned [`Purges`].
     pub fn subscribe_to_purges(&self) -> Purges {
         let (sender, receiver) = std::sync::mpsc::channel();
         base::lock(&self.purged_threads).push(sender);
         Purges(receiver)
     }
 
-    /// The number of deleted values that wait to be freed in the background, and the number that were.
+    /// The number of deleted values that wait to be freed in the background, and the number that were already freed.
     pub fn lazy_frees(&self) -> (usize, usize) {
         self.running().map_or((0, 0), |running| {
             let pending = running.log.pending_drops.load(Ordering::Acquire);
@@ -145,7 +146,7 @@ impl Store {
         })
     }
 
-    /// Counts the freed values of [`Store::lazy_frees`] from zero.
+    /// Resets the count of freed values in [`Store::lazy_frees`].
     pub fn reset_lazy_frees(&self) {
         if let Some(running) = self.running() {
             running.log.drops.store(0, Ordering::Relaxed);
@@ -172,7 +173,7 @@ impl Store {
         self.send_purge(Purge::new(true, None));
     }
 
-    /// Has each thread return the free pages that are cheap to find.
+    /// Asks each thread to return the free pages that are cheap to find.
     pub(crate) fn begin_partial_purge(&self) {
         self.send_purge(Purge::new(false, None));
     }

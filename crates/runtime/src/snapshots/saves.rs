@@ -1,4 +1,4 @@
-//! The record of all saves and snapshots that `INFO` and `LASTSAVE` report, and saves in the background.
+//! Background saves, and the history of saves and snapshots that `INFO` and `LASTSAVE` report.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard};
@@ -17,39 +17,40 @@ use crate::store::{Running, Store};
 /// The saves and snapshots of this node since its start.
 #[derive(Clone, Debug, Default)]
 pub struct SaveStatus {
-    /// When the last successful save ended, or when automatic snapshots had last covered all replicas.
+    /// When the last successful save ended, or when automatic snapshots last completed a round in which every replica with unsaved entries
+    /// got a snapshot.
     pub last_save: Option<Timestamp>,
-    /// How often that has happened.
+    /// The number of times that `last_save` was updated.
     pub saves: u64,
     /// How long the last requested save took.
     pub last_duration: Option<Duration>,
-    /// Since when a requested save is running.
+    /// When the requested save that is running began.
     pub running_since: Option<Instant>,
     /// Whether a background save waits for the one before it.
     pub is_scheduled: bool,
     /// Whether the last save, or the last snapshot of some shard, failed.
     pub has_failed: bool,
-    /// How many of the rewrites that this node was asked for have erased on all nodes.
+    /// The number of `BGREWRITEAOF` calls on this node that have erased the deleted data from the files of all nodes.
     pub rewrites: u64,
-    /// Whether the last one has not.
+    /// Whether the last `BGREWRITEAOF` has failed to erase that data.
     pub has_rewrite_failed: bool,
     /// The applied log entries that no snapshot covers.
     pub unsaved_entries: u64,
 }
 
-/// See [`SaveStatus`].
+/// The history behind [`SaveStatus`].
 #[derive(Default)]
 pub(crate) struct Saves(Mutex<History>);
 
 #[derive(Default)]
 struct History {
     status: SaveStatus,
-    /// The requested saves that are running, and whether one of them runs in the background.
+    /// The number of requested saves that are running. `in_background` says whether one of them is a background save.
     running: usize,
     in_background: bool,
-    /// Whether the next one in the background erases first.
+    /// Whether the next background save first erases deleted data.
     wants_rewrite: bool,
-    /// The shards with a snapshot since `status.last_save`, and those whose last one failed.
+    /// The shards with a snapshot since `status.last_save`. `failing` has those whose last snapshot failed.
     saved: BTreeSet<ShardId>,
     failing: BTreeSet<ShardId>,
 }
@@ -107,7 +108,7 @@ impl Running {
         };
         let Ok(id) = outcome else { return };
         self.cells[shard.0 as usize].note_snapshot(id.index);
-        // Clients poll LASTSAVE for the end of their BGSAVE, so it must not move before.
+        // Clients poll `LASTSAVE` for the end of their `BGSAVE`, so it must not change while a save is running.
         if history.running == 0 {
             history.saved.insert(shard);
             let is_saved =
@@ -120,7 +121,7 @@ impl Running {
 }
 
 impl Store {
-    /// What `INFO persistence` and `LASTSAVE` report.
+    /// The status that `INFO persistence` and `LASTSAVE` report.
     pub fn save_status(&self) -> SaveStatus {
         self.running().map_or_else(SaveStatus::default, |running| {
             let history = lock(&running.saves.0);
@@ -132,8 +133,8 @@ impl Store {
         })
     }
 
-    /// Starts a save of the cluster. If one is running in the background, schedules one after it and returns false. A *rewrite*
-    /// [erases](erase) first.
+    /// Starts a background save of the cluster. If one is running, schedules another after it and returns false. With `is_rewrite`, the
+    /// save first [erases](erase) deleted data from all files.
     ///
     /// # Panics
     /// If the node has no shards yet.
@@ -147,7 +148,7 @@ impl Store {
             before.status.is_scheduled = true;
             return false;
         }
-        // The next command must already see it running.
+        // The client's next command must already see the save as running.
         before.begin();
         self.spawn_on_core(async |core| {
             loop {

@@ -16,24 +16,25 @@ use crate::{METRICS, MemoryLimit};
 
 /// How often a thread returns its free memory.
 const PURGE_EVERY: Duration = Duration::from_secs(1);
-/// The keyspace's lock is not fair: after working for this long, a thread pauses for a tenth of it, so that the cores go first.
+/// A thread that has worked for this long pauses for a tenth of this time. The keyspace's lock is not fair, so without the pause the cores
+/// might not get it.
 const BURST: Duration = Duration::from_millis(1);
 
 impl Store {
-    /// `None` if tiering is off, or the node has no data yet.
+    /// The counters of tiering; `None` if tiering is off, or the node has no data yet.
     pub fn tiering_stats(&self) -> Option<Stats> {
         let tiering = &self.running()?.tiering;
         tiering.is_on().then(|| tiering.stats())
     }
 
-    /// What this node reports to the others, with its read counters; `None` without tiering.
-    pub fn tier_report(&self) -> Option<meta::TierStatus> {
+    /// The tiering status that this node reports to the others, including its read counters; `None` without tiering.
+    pub fn tier_report(&self) -> Option<cluster_map::TierStatus> {
         let (mut status, stats) = (
             self.tier_status()?,
             self.tiering_stats().unwrap_or_default(),
         );
         let (_, reads, seconds) = METRICS.tier_read.read();
-        status.usage = meta::TierUsage {
+        status.usage = cluster_map::TierUsage {
             lookups: self
                 .keyspace_metrics()
                 .map(|it| it.lookups.hits)
@@ -47,7 +48,7 @@ impl Store {
         Some(status)
     }
 
-    /// The configured settings, with those of this process.
+    /// The configured tiering settings, completed with this process's memory limit, seed and metrics hook.
     pub(crate) fn tiering_settings(&self, seed: u64) -> Settings {
         let settings = self.config().tiering.clone();
         let hook = Hook::new(move |access, work| match access {
@@ -101,7 +102,7 @@ fn spill(store: &Store, demands: &Demands) {
     });
 }
 
-/// Takes steps until the node stops. Each returns the time until the next.
+/// Calls `step` until the node stops. Each call returns the time to wait before the next.
 fn repeat(demands: &Demands, mut step: impl FnMut(Duration) -> Duration) {
     let (mut purge_at, mut pause_at) = (Duration::ZERO, Duration::ZERO);
     while !demands.is_stopping() {

@@ -9,7 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use base::Clock;
-use node::transfer::{Input, Transfers};
+use node::dispatch::Input;
+use node::transfer::Transfers;
 use tracing::warn;
 use wal::{RealDisk, Snapshots};
 
@@ -17,18 +18,21 @@ use crate::clock::SystemClock;
 use crate::memory::purge::Purge;
 use crate::store::Store;
 
-/// Peers' messages beyond this are dropped; they will be requested again.
+/// Peers' messages beyond this total size are dropped. The chunks are requested again later.
 const QUEUED_BYTES: usize = 16 << 20;
-/// What a message takes beside its body, about.
+/// The approximate memory overhead of a queued message.
 const MESSAGE_BYTES: usize = 64;
 
-/// While a dropped state is freed, its pages are collected this often, so that no single purge stalls a core.
+/// While a replica's old state is being freed, a partial purge runs this often. That spreads the work of returning its pages, so that no
+/// single purge stalls a core.
 const COLLECT_EVERY: Duration = Duration::from_millis(10);
-/// The longest wait for that. A worker does not purge during a job.
+/// The longest wait for the memory of a replica's old state to be returned. A limit is needed because a worker thread does not answer a
+/// purge while it runs a job.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Holds [`Input::Unloaded`] back until the dropped state's memory is returned. It is in other threads' heaps, where the load
-/// could not reuse it.
+/// A replica may drop its old state to free memory for a received snapshot, and reports that with [`Input::Unloaded`]. This queue delays
+/// the report until the memory is returned to the operating system. Until then the memory is in other threads' heaps, where this thread
+/// could not reuse it to load the snapshot.
 #[derive(Default)]
 struct Purges<'s> {
     /// Each input with its deadline.
@@ -74,12 +78,12 @@ fn handle(transfers: &mut Transfers<RealDisk>, input: Input) {
 
 pub(crate) enum Job {
     Input(Input),
-    /// The thread returns its free memory.
+    /// The thread should return its free memory.
     Purge(Purge),
     Stop,
 }
 
-/// The thread's queue.
+/// The queue of the transfer thread.
 pub(crate) struct TransferQueue {
     jobs: mpsc::Sender<Job>,
     bytes: Arc<AtomicUsize>,
@@ -130,7 +134,7 @@ impl TransferQueue {
     pub(crate) fn queue(&self, input: Input) {
         if let Input::Fetch(_, body) | Input::Chunk(_, body) = &input {
             let bytes = body.len() + MESSAGE_BYTES;
-            // Only the peers' thread adds.
+            // The check and the addition need not be atomic, because only the peers' thread adds to the count.
             if self.bytes.load(Ordering::Relaxed) + bytes > QUEUED_BYTES {
                 return;
             }

@@ -1,7 +1,7 @@
-//! Finds the log entry that ends the process at every start.
+//! Detects a log entry that crashes the process at every start.
 //!
-//! The file `applying` names, for each shard, the slow entry that is being applied, or the one that caused a panic. It is never
-//! synced: it only has to outlive the process. A failure to write it costs nothing but the hint.
+//! For each shard, the file `applying` names the slow entry that is being applied, or the entry that caused a panic. The file is never
+//! synced, because it only has to outlive the process. If it cannot be written, only the diagnostic message is lost.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -14,18 +14,19 @@ use base::ShardId;
 use shard::Applying;
 use tracing::{debug, error};
 
-/// Each shard has a line of this length: `applying` or `stopped`, the index, the earlier crashes in it, and its commands.
+/// The length of each shard's line in the file. A line holds a state, the entry's index, the number of earlier crashes in that entry, and
+/// the entry's commands. The state is `applying` while the entry runs, and `stopped` once a later start has counted the crash.
 const LINE_BYTES: usize = 256;
 
-/// See the module.
+/// The file `applying`, and the crashes that it recorded before this start.
 pub(crate) struct Crashes {
     file: Option<File>,
-    /// For each shard, the entry in which earlier processes ended, and how many did.
+    /// For each shard, the index of the entry in which earlier processes crashed, and the number of those crashes.
     earlier: BTreeMap<ShardId, (u64, u32)>,
 }
 
 impl Crashes {
-    /// Reads what the last process has left in the data directory, and logs each entry in which it was not the first to end.
+    /// Reads the file that the previous process has left, and logs each entry that has caused more than one crash.
     pub(crate) fn open(data_dir: &Path) -> Crashes {
         let (mut options, mut bytes) = (OpenOptions::new(), Vec::new());
         options.read(true).write(true).create(true).mode(0o600);
@@ -59,7 +60,7 @@ impl Crashes {
         crashes
     }
 
-    /// Has a panic note the entry that causes it.
+    /// Installs a panic hook that records the entry which the panicking thread is applying.
     pub(crate) fn follow_panics(self: &Arc<Crashes>) {
         let (crashes, next) = (Arc::downgrade(self), std::panic::take_hook());
         std::panic::set_hook(Box::new(move |panic| {
@@ -72,7 +73,7 @@ impl Crashes {
         }));
     }
 
-    /// Applies the rest of a slow entry.
+    /// Runs `apply`, which applies the remaining commands of a slow entry. The file names the entry meanwhile, in case the process crashes.
     pub(crate) fn around<R>(&self, entry: &Applying, apply: impl FnOnce() -> R) -> R {
         self.begin(entry);
         let result = apply();
@@ -80,14 +81,14 @@ impl Crashes {
         result
     }
 
-    /// The process is about to end without a crash, whatever it is applying.
+    /// Clears the file, because the process is about to exit cleanly, even if it is still applying an entry.
     pub(crate) fn clear(&self) {
         if let Some(Err(error)) = self.file.as_ref().map(|file| file.set_len(0)) {
             debug!(%error, "cannot clear the file `applying`");
         }
     }
 
-    /// Whether the entry is noted already, with its commands.
+    /// Whether the file already names this entry as being applied. The panic hook then keeps that line, which lists the entry's commands.
     fn has_begun(&self, entry: &Applying) -> bool {
         let (mut line, offset) = ([0; LINE_BYTES], entry.shard.0 as usize * LINE_BYTES);
         (self.file.as_ref())
@@ -120,7 +121,7 @@ impl Crashes {
     }
 }
 
-/// Whether the last process ended in the entry, its index, the crashes before that, and its commands.
+/// Parses a line: whether the previous process crashed in the entry, the entry's index, the number of earlier crashes, and its commands.
 fn parse(line: &[u8]) -> Option<(bool, u64, u32, &str)> {
     let mut fields = std::str::from_utf8(line).ok()?.splitn(4, ' ');
     let (state, index, count) = (fields.next()?, fields.next()?, fields.next()?);
@@ -139,7 +140,7 @@ mod tests {
     use std::time::Duration;
 
     use base::{NodeId, ReplicaId, Timestamp};
-    use commands::log::BatchHeader;
+    use engine::log::BatchHeader;
     use keyspace::ShardState;
     use shard::{Config, Recovery};
     use wal::Body;

@@ -1,4 +1,4 @@
-//! The steering task's use of the data directory. It runs on other threads, so that a frozen file system cannot stop the task.
+//! The control task's access to the data directory. It runs on other threads, so that a frozen file system cannot stop the task.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,15 +9,16 @@ use base::lock;
 use tokio::task::{JoinHandle, spawn_blocking};
 use tracing::{debug, warn};
 
-/// The task waits for a write until the disk has been stalled this long. Meanwhile it cannot report the stall.
+/// The longest time for which the control task waits for a write, less the time for which the log's sync has already been stalled. The wait
+/// must be short, because the task cannot report a stalled disk to other nodes while it waits.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 type Write = Box<dyn FnOnce() + Send>;
 
-/// The fields of [`meta::NodeStatus`] that come from the file system.
+/// The fields of [`cluster_map::NodeStatus`] that come from the file system.
 #[derive(Clone)]
 pub(super) struct Usage {
-    /// Zero where the system does not report them.
+    /// The free and total size of the disk; zero if the system does not report them.
     pub(super) free_bytes: u64,
     pub(super) total_bytes: u64,
     pub(super) set_aside: String,
@@ -38,7 +39,8 @@ impl Usage {
     }
 }
 
-/// See [`meta::NodeStatus::set_aside`].
+/// The directory in which replicas save their state for the operator if their leader has lost committed entries; `None` if it holds no
+/// snapshot.
 fn set_aside(directory: &Path) -> Option<String> {
     let path = std::path::absolute(directory.join(wal::SET_ASIDE)).ok()?;
     let mut names = std::fs::read_dir(&path)
@@ -51,15 +53,16 @@ fn set_aside(directory: &Path) -> Option<String> {
 
 pub(super) struct Files {
     directory: PathBuf,
-    /// A reading in progress holds a clone.
+    /// The last measurement. A measurement in progress holds a clone of the `Arc`.
     usage: Arc<Mutex<Usage>>,
-    /// The writes that have outlasted the timeout, and the newest later one of each file.
+    /// The background task of writes that have exceeded `WRITE_TIMEOUT`. Until it finishes, no other write starts, and `queued` keeps only
+    /// the newest write of each file.
     overdue: Option<JoinHandle<()>>,
     queued: BTreeMap<&'static str, Write>,
 }
 
 impl Files {
-    /// Blocks.
+    /// Takes the first measurement, which blocks on the disk.
     pub(super) fn open(directory: &Path) -> Files {
         Files {
             directory: directory.into(),
@@ -69,7 +72,7 @@ impl Files {
         }
     }
 
-    /// Returns the last reading, and begins the next.
+    /// Returns the last measurement, and starts the next one in the background.
     pub(super) fn usage(&self) -> Usage {
         if Arc::strong_count(&self.usage) == 1 {
             let (usage, directory) = (Arc::clone(&self.usage), self.directory.clone());
@@ -81,7 +84,8 @@ impl Files {
         lock(&self.usage).clone()
     }
 
-    /// Carries out [`node::Io::Write`]. `stalled` is the age of the log's unfinished sync.
+    /// Runs `write`, which replaces `file`, on another thread, and waits for it up to a timeout. `stalled` is the age of the log's
+    /// unfinished sync.
     pub(super) async fn write(&mut self, file: &'static str, write: Write, stalled: Duration) {
         self.queued.insert(file, write);
         self.flush(stalled).await;
@@ -116,7 +120,8 @@ impl Drop for Files {
     }
 }
 
-/// Waits for the write only so long: a node that is removed for its hung disk must go on to close its connections.
+/// Runs a final write, and waits for it only up to a timeout. A node that is removed because of a hung disk must still close its
+/// connections.
 pub(super) fn write_at_exit(write: impl FnOnce() + Send + 'static) {
     const TIMEOUT: Duration = Duration::from_secs(3);
     let (done, written) = std::sync::mpsc::channel();

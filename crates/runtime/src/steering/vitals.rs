@@ -12,12 +12,12 @@ use tracing::warn;
 
 use crate::store::Store;
 
-/// The sleep of the idle thread. It must not fall in step with the periods of a CPU quota, which are 100 ms by default.
+/// The sleep interval of the [`Sleeper`]. It must not be in step with the periods of a CPU quota, which are 100 ms by default.
 const NAP: Duration = Duration::from_millis(37);
 /// How often the CPU time and its limit are read.
 const CPU_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The state of a thread that only sleeps.
+/// The state of a thread that only sleeps, to measure how late the scheduler wakes it.
 #[derive(Default)]
 struct Sleeper {
     due: Duration,
@@ -59,14 +59,14 @@ impl Sleeper {
 pub(crate) struct Sampler {
     /// Started once there are peers to compare with.
     sleeper: Option<Arc<Mutex<Sleeper>>>,
-    /// When the CPU time was last read, and its seconds then.
+    /// When the process's CPU time was last read, and its value then, in seconds.
     cpu_read: (Duration, f64),
     cpu_used: u32,
     cpu_limit: u32,
 }
 
 impl Sampler {
-    /// For a tick that is so late. `None` until the shards have started.
+    /// Takes the measurements for a tick that is `tick_delay` late. Returns `None` until the shards have started.
     pub(crate) fn sample(
         &mut self,
         store: &Store,
@@ -105,7 +105,8 @@ impl Sampler {
                 .map_or(0.0, |it| it.user + it.system);
             self.cpu_read = (now, seconds);
             let used = (1000.0 * (seconds - before) / now.saturating_sub(at).as_secs_f64()) as u32;
-            // The delays that a burst has caused count for some seconds, and so must its use.
+            // Let the usage decay slowly. The delays from a burst of CPU use are remembered for some seconds, and for that long the control
+            // logic needs the burst's usage to judge whether another node would have enough CPU.
             self.cpu_used = used.max(self.cpu_used / 4 * 3);
             self.cpu_limit = (1000.0 * platform::cpu_limit()) as u32;
         }

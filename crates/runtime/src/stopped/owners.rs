@@ -1,6 +1,7 @@
-//! The owners of keys among shard states of different moments.
+//! Decides which shard owns each key, when the shards' states are from different moments.
 //!
-//! If a state has missed a move, some slots have two owners or none. The epochs in the states' slot maps show which is newer.
+//! If a state has missed a slot migration, some slots have two owners or none. The epochs in the states' slot maps show which owner is
+//! newer.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,17 +12,17 @@ use keyspace::ShardState;
 #[derive(Default)]
 pub struct Owners {
     maps: BTreeMap<ShardId, SlotMap>,
-    /// The operator has asked for an earlier state of these shards, so they win against the others.
+    /// The shards for which the operator has requested an earlier state. Their ownership overrides that of the other shards.
     pub(super) rewound: BTreeSet<ShardId>,
 }
 
 impl Owners {
-    /// Records what a state owns.
+    /// Records the slots that a state owns.
     pub fn add(&mut self, shard: ShardId, state: &ShardState) {
         self.maps.insert(shard, state.slots.map().clone());
     }
 
-    /// Removes the keys of which another state is a newer owner.
+    /// Removes from `state` the keys whose slots another shard's state also claims, if that claim is newer.
     pub fn trim(&self, shard: ShardId, state: &mut ShardState) {
         let ownership = state.slots.clone();
         let own = ownership.map();
@@ -41,11 +42,12 @@ impl Owners {
                 }
             }
         }
-        // The families of two generations together may be more than a snapshot holds.
+        // Restore the old slot map, because the key families of both maps together may exceed what a snapshot can hold.
         state.slots = ownership;
     }
 
-    /// Describes the slots that the state of their newest owner lacks. `hint` is the slot map of the cluster map.
+    /// Describes the slots whose keys are missing: the shard that owned them last was not read, or its state is from before it received
+    /// them. `hint` is the slot map from the cluster map.
     pub(super) fn gaps(&self, hint: &SlotMap) -> Vec<String> {
         let newest = self
             .maps
@@ -69,7 +71,7 @@ impl Owners {
     }
 }
 
-/// The families of these maps, and the empty prefix for all other keys.
+/// The key families (prefixes with their own placement) of these maps, and the empty prefix for all other keys.
 fn families<'m>(maps: impl IntoIterator<Item = &'m SlotMap>) -> BTreeSet<Prefix> {
     maps.into_iter()
         .flat_map(SlotMap::families)

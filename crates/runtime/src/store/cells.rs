@@ -1,16 +1,16 @@
-//! The shards of a node, as a list that only grows.
+//! The shards of a node, as a list of *cells* that only grows. A cell holds one shard's queues and its state on this node.
 //!
-//! A shard's cell is made when anything first names the shard, which may be before the node has the map that adds it. It
-//! outlives the removal of its shard, without a replica or data, and serves the next shard with that id. So references to
-//! cells stay valid, and finding one takes no lock.
+//! A shard's cell is created when a message or request first names the shard, which may be before the node has the map that adds it. The
+//! cell outlives the removal of its shard, without a replica or data, and is reused for the next shard with that id. So references to
+//! cells stay valid, and a lookup takes no lock.
 
 use std::ops::Index;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use base::{Rng, ShardId, lock};
+use cluster_map::SHARDS_MAX;
 use keyspace::ShardState;
-use meta::SHARDS_MAX;
 use node::{NodeMemory, Turn, TurnConfig};
 
 use crate::cell::{Cell, Share};
@@ -20,7 +20,7 @@ pub(crate) struct Cells {
     len: AtomicUsize,
     /// Locked while cells are added.
     random: Mutex<Rng>,
-    /// What the requests take that wait in all cells.
+    /// The memory of the waiting requests, summed over all cells.
     waiting: Arc<AtomicUsize>,
 }
 
@@ -45,13 +45,13 @@ impl Cells {
         self.all.get(shard)?.get().map(|cell| &**cell)
     }
 
-    /// In the order of the shards, with those that were removed.
+    /// All cells in the order of their shard ids, including those of removed shards.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Cell> {
         let made = &self.all[..self.len.load(Ordering::Acquire)];
         made.iter().filter_map(OnceLock::get).map(|cell| &**cell)
     }
 
-    /// Makes cells without a replica until there are `count`, as far as there may be.
+    /// Creates cells without a replica until there are `count`, up to the maximum number of shards.
     pub(crate) fn grow(
         &self,
         count: u32,

@@ -9,7 +9,7 @@ use wal::{ReadOnlyDisk, Snapshots, VALUES, segment_path};
 
 use crate::Store;
 
-/// The most that one read returns.
+/// The most bytes that one read returns.
 const CHUNK_BYTES: u64 = 4 << 20;
 
 impl Store {
@@ -19,16 +19,16 @@ impl Store {
     /// The node has no data, or its directory cannot be listed.
     pub fn list_files(&self) -> io::Result<Vec<(String, u64)>> {
         let (root, mut names) = (self.root()?, vec!["holds".to_owned(), "map".to_owned()]);
-        for (folder, suffix) in [("log", ".seg"), ("snapshots", ".snap")] {
-            for entry in fs::read_dir(root.join(folder))? {
-                let name = format!("{folder}/{}", entry?.file_name().display());
+        for (directory, suffix) in [("log", ".seg"), ("snapshots", ".snap")] {
+            for entry in fs::read_dir(root.join(directory))? {
+                let name = format!("{directory}/{}", entry?.file_name().display());
                 names.extend(Some(name).filter(|it| it.ends_with(suffix)));
             }
         }
         let snapshots = Snapshots::open(Arc::new(ReadOnlyDisk), &root.join("snapshots"))
             .map_err(io::Error::other)?;
         let ids = snapshots.list().map_err(io::Error::other)?;
-        // The replay reports a snapshot that cannot be read.
+        // Skip a snapshot that cannot be read. The file is still listed, so the importer reports the error when it replays the files.
         for reader in ids.into_iter().filter_map(|id| snapshots.read(id).ok()) {
             let paths = reader
                 .segments()
@@ -43,10 +43,10 @@ impl Store {
         Ok(files.map(|(length, name)| (name, length)).collect())
     }
 
-    /// At most `length` bytes of one of those files, and at most 4 MiB.
+    /// Reads up to `length` bytes, and at most 4 MiB, of a file from [`Store::list_files`].
     ///
     /// # Errors
-    /// It is not listed, or cannot be read.
+    /// The file is not in that list, or cannot be read.
     pub fn read_file(&self, name: &str, offset: u64, length: u64) -> io::Result<Vec<u8>> {
         if !self.list_files()?.iter().any(|(listed, _)| listed == name) {
             return Err(io::Error::new(io::ErrorKind::NotFound, "no such file"));

@@ -1,5 +1,4 @@
-//! What a node leaves behind that ends at any moment: a process is stopped, its folder copied, and
-//! the copy recovered.
+//! Recovery after a crash at any moment: a process is stopped, its data directory is copied, and the copy is recovered.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -27,8 +26,7 @@ fn small_settings(fsync: Fsync) -> runtime::Config {
     settings
 }
 
-/// The process that is stopped: it writes for ever and tells what was acknowledged. Does nothing
-/// unless it is started by the test below.
+/// The process that is stopped. It writes forever, and prints the acknowledged values. Does nothing unless the test below starts it.
 #[test]
 fn writer() {
     let Some(dir) = env::var_os(DIR) else { return };
@@ -48,7 +46,7 @@ fn writer() {
                         let calls: [&[&str]; 3] =
                             [&["incr", &one], &["set", &large, &value], &["incr", &other]];
                         let replies = call(&core, &calls).await.unwrap();
-                        if let commands::Reply::Integer(number) = replies[0] {
+                        if let engine::Reply::Integer(number) = replies[0] {
                             let line = format!("{session} {number}\n");
                             std::io::stdout().lock().write_all(line.as_bytes()).unwrap();
                         }
@@ -62,7 +60,7 @@ fn writer() {
     });
 }
 
-/// The highest number that each session was told.
+/// The highest value that was acknowledged to each session.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, u64>>>;
 
 struct Writer {
@@ -99,7 +97,7 @@ impl Writer {
         self.acknowledged.lock().unwrap().values().sum()
     }
 
-    /// Stops it at some moment and copies its folder; what was acknowledged until then.
+    /// Stops the process at some moment and copies its directory. Returns the values that were acknowledged until then.
     fn image(&self, from: &Path, to: &Path) -> BTreeMap<u64, u64> {
         let process = Pid::from_child(&self.process);
         kill_process(process, Signal::STOP).unwrap();

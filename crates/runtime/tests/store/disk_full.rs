@@ -1,4 +1,4 @@
-//! A disk without room: writes are refused, reads go on, nothing acknowledged is lost.
+//! A full disk: writes are refused, reads continue, and no acknowledged write is lost.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -11,12 +11,12 @@ use runtime::{Core, Fsync, Refusal};
 
 use crate::node::{ALL_FSYNC, Node, call, increment, log_dir, settings, tick};
 
-/// What is not answered within this time is taken to be held.
+/// A request that is not answered within this time counts as held.
 const HELD: Duration = Duration::from_secs(1);
-/// Nothing here takes so long.
+/// A timeout that only a hang can reach.
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// A small file system in memory, there as long as this lives.
+/// A small in-memory file system, which exists until this is dropped.
 struct SmallDisk {
     dir: tempfile::TempDir,
 }
@@ -39,7 +39,7 @@ impl SmallDisk {
         self.dir.path().join("ballast")
     }
 
-    /// Takes all room that is left.
+    /// Uses up all free space.
     fn fill(&self) {
         let mut ballast = File::create(self.ballast()).unwrap();
         while ballast.write_all(&[1; 4096]).is_ok() {}
@@ -60,14 +60,13 @@ impl Drop for SmallDisk {
     }
 }
 
-/// Runs the commands. One write may meet the full disk before the log knows of it: that one is held
-/// until there is room, and nothing is said to it until then.
+/// Runs the commands. One write may hit the full disk before the log has noticed. That write is held, unanswered, until there is space.
 async fn try_call(core: &Core, calls: &[&[&str]]) -> Option<Result<(), Refusal>> {
     let outcome = tokio::time::timeout(HELD, call(core, calls)).await;
     outcome.ok().map(|outcome| outcome.map(drop))
 }
 
-/// Sets a number until that is refused; the last one that was taken.
+/// Sets increasing numbers until a write is refused. Returns the last accepted one.
 async fn set_until_full(core: &Core) -> u64 {
     let padding = " ".repeat(10_000);
     let mut taken = 0;
@@ -90,7 +89,7 @@ async fn set_until_full(core: &Core) -> u64 {
     taken
 }
 
-/// Reads for a while. How often the log tried to make a file meanwhile, as far as can be seen.
+/// Reads for a while. Returns how often the log was seen to try creating a file meanwhile.
 async fn read_on(core: &Core, dir: &Path) -> usize {
     let changed = || fs::metadata(log_dir(dir)).unwrap().modified().unwrap();
     let started = Instant::now();
@@ -128,7 +127,7 @@ fn fill_and_make_room(disk: &SmallDisk, fsync: Fsync) {
     assert!(node.failures.lock().unwrap().is_empty());
     assert_eq!(node.number("n"), taken, "{fsync}");
 
-    // It also starts on a full disk. What was held is gone then; it was never answered.
+    // The node also starts on a full disk. The held write is then lost, but it was never acknowledged.
     let node = node.restart();
     node.contents();
     assert_eq!(node.number("n"), taken, "{fsync}");

@@ -14,7 +14,7 @@ fn a_log_that_cannot_be_written_is_reported_and_acknowledges_nothing() {
         let node = Node::found(dir.path(), settings(fsync));
         node.run_one(async |core| {
             increment(&core, "n").await;
-            // The next segments cannot be made. Removing the folder would race with who makes one just now.
+            // New segments can no longer be created. Removing the directory instead would race with a thread that is creating one.
             fs::rename(log_dir(dir.path()), dir.path().join("away")).unwrap();
             let value = "v".repeat(50_000);
             let writer = Rc::clone(&core);

@@ -1,4 +1,4 @@
-//! Founding, whole and in parts.
+//! Bootstrap, complete and interrupted.
 
 use std::fs;
 use std::path::Path;
@@ -61,7 +61,7 @@ fn where_there_is_data_no_cluster_is_founded() {
         ));
     };
     refused(dir.path());
-    // A snapshot of a later state tells as well.
+    // A snapshot of a later state is evidence too.
     let snapshots = snapshot_dir(dir.path());
     let founded = snapshots.join(&names(&snapshots)[0]);
     fs::rename(founded, snapshots.join("snapshot-0-1-2-9.snap")).unwrap();

@@ -1,4 +1,4 @@
-//! A node's store on some folder, with threads that come and go.
+//! A node's store in a test directory, with threads for its cores.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::{ClusterId, Db, Incarnation, Lineage, NodeId, Timestamp};
-use commands::Reply;
-use meta::{ClusterMap, Founder};
+use cluster_map::{ClusterMap, Founder};
+use engine::Reply;
 use runtime::{Commands, Config, Core, Dirs, Fsync, OpenError, Refusal, Store, TransferSettings};
 use tokio::runtime::LocalOptions;
 use tokio::sync::Barrier;
 
-/// Nothing here takes so long unless it hangs.
+/// A timeout that only a hang can reach.
 const LIMIT: Duration = Duration::from_secs(30);
 
 const NODE: NodeId = NodeId(42);
@@ -23,7 +23,7 @@ pub(crate) const ALL_FSYNC: [Fsync; 3] = [Fsync::Always, Fsync::EverySec, Fsync:
 
 pub(crate) struct Node {
     pub(crate) store: Arc<Store>,
-    /// What the log said when it could no longer be written.
+    /// The failure message of the log, once it can no longer be written.
     pub(crate) failures: Arc<Mutex<Vec<String>>>,
     dir: PathBuf,
 }
@@ -58,13 +58,13 @@ fn map(shards: u32, hash_seed: u64) -> ClusterMap {
         address: "127.0.0.1:19919".into(),
         redis: "127.0.0.1:6379".into(),
         version: "0.1.0".into(),
-        formats: 1,
+        formats: runtime::FORMATS,
         zone: None,
     };
     ClusterMap::founding(ClusterId(7), &[founder], shards, 3, hash_seed)
 }
 
-/// Founds a cluster of so many shards in that folder.
+/// Bootstraps a cluster with that many shards in the directory.
 pub(crate) fn found(dir: &Path, shards: u32, hash_seed: u64) {
     try_found(dir, shards, hash_seed).unwrap();
 }
@@ -74,7 +74,7 @@ pub(crate) fn try_found(dir: &Path, shards: u32, hash_seed: u64) -> Result<(), O
 }
 
 impl Node {
-    /// Founds a node of one shard in that folder.
+    /// Bootstraps a node with one shard in the directory.
     pub(crate) fn found(dir: &Path, settings: Config) -> Node {
         found(dir, 1, 7);
         Node::recover(dir, settings).unwrap()
@@ -102,8 +102,7 @@ impl Node {
         Node::recover(&self.dir, self.store.config().clone()).unwrap()
     }
 
-    /// Runs a future on each core's own thread and gives what came of them. There are no ticks: what
-    /// has to happen happens without them.
+    /// Runs a future on each core's own thread, and returns their outputs. There are no ticks, so no test can depend on them.
     pub(crate) fn run<F, T>(&self, work: impl Fn(Rc<Core>) -> F + Send + Sync) -> Vec<T>
     where
         F: Future<Output = T>,
@@ -189,7 +188,7 @@ pub(crate) fn snapshot_dir(dir: &Path) -> PathBuf {
     dir.join("snapshots")
 }
 
-/// The names in a folder, in order.
+/// The file names in a directory, sorted.
 pub(crate) fn names(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).unwrap();
     let name = |entry: std::io::Result<std::fs::DirEntry>| entry.unwrap().file_name();
@@ -205,7 +204,7 @@ pub(crate) fn commands_of(calls: &[&[&str]]) -> Commands {
     let mut commands = Commands::default();
     for call in calls {
         let args: Vec<&[u8]> = call.iter().map(|arg| arg.as_bytes()).collect();
-        let command = commands::by_name(args[0]).expect("tests use commands that exist");
+        let command = engine::by_name(args[0]).expect("tests use commands that exist");
         commands.push(command, Db::default(), &args);
     }
     commands
@@ -216,7 +215,7 @@ pub(crate) async fn call(core: &Core, calls: &[&[&str]]) -> Result<Vec<Reply<'st
     core.submit(0, commands_of(calls)).await.outcome
 }
 
-/// One more for that key; what it is then.
+/// Increments the key, and returns its new value.
 pub(crate) async fn increment(core: &Core, key: &str) -> i64 {
     let replies = call(core, &[&["incr", key]]).await.expect("it is taken");
     match replies.as_slice() {

@@ -1,5 +1,4 @@
-//! Two nodes, with real connections between them: one has no replica, or gets one that the other fills with
-//! a snapshot.
+//! Two nodes with real connections. One has no replica, or gets one that catches up by snapshot.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -8,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
-use commands::Reply;
+use engine::Reply;
 use peer::{HostAddr, LocalNode, Peers};
 use runtime::{ClusterMap, Config, Core, Dirs, Fsync, Order, Refusal, Store};
 use shard::MemberChange;
@@ -90,7 +89,7 @@ fn applied(store: &Store) -> u64 {
     store.statuses()[0].applied
 }
 
-/// A node that founded, one that joined, and a core of each.
+/// A bootstrapped node, a node that has joined it, and a core of each.
 struct Two {
     first: Arc<Store>,
     core: Rc<Core>,
@@ -99,7 +98,7 @@ struct Two {
     other_core: Rc<Core>,
 }
 
-/// Runs `work` on two nodes in these folders, and stops them. Gives their map as well.
+/// Runs `work` on two nodes in these directories, and stops them. Also returns their map.
 fn on_two_nodes<T>(one: &Path, other: &Path, work: impl AsyncFnOnce(&Two) -> T) -> (T, ClusterMap) {
     found(one, 1, 5);
     let (first, map) = open(one, config(FIRST), None);
@@ -200,7 +199,7 @@ fn a_new_replica_is_filled_by_a_snapshot_and_survives_a_restart() {
         })
         .await;
         assert_eq!(keys(second), 300);
-        // What is written from now on comes as entries.
+        // Later writes arrive as log entries.
         call(core, &[&["set", "later", "x"]])
             .await
             .expect("it is taken");
@@ -214,7 +213,7 @@ fn a_new_replica_is_filled_by_a_snapshot_and_survives_a_restart() {
     // Shard 0 is here now, and the map with it.
     let (second, again) = open(other.path(), config(SECOND), None);
     assert_eq!(again, map);
-    // That the last entry is committed it would hear from the leader.
+    // Only the leader could report that the last entry is committed.
     assert!(keys(&second) >= 300);
     assert!(applied(&second) <= written);
     second.stop();

@@ -1,4 +1,4 @@
-//! Snapshots while writes go on, and the log that is cut behind them.
+//! Snapshots during writes, and the compaction of the log after them.
 
 use std::path::Path;
 use std::rc::Rc;
@@ -8,8 +8,7 @@ use tokio::task::spawn_local;
 
 use crate::node::{ALL_FSYNC, Node, call, log_dir, names, settings, snapshot_dir, until};
 
-/// Whether there is but one snapshot, not that of the founding, and the log does not begin at its
-/// beginning any more.
+/// Whether there is exactly one snapshot, which is not the bootstrap snapshot, and the start of the log is compacted.
 fn is_cut(dir: &Path) -> bool {
     let snapshots = names(&snapshot_dir(dir));
     let log = names(&log_dir(dir));

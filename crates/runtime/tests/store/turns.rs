@@ -14,7 +14,7 @@ const SESSIONS: u64 = 20;
 const ROUNDS: u64 = 25;
 const KEYS: [&str; 3] = ["a", "b", "c"];
 
-/// Each of many sessions increments the keys in turn; what they were told.
+/// Many sessions each increment the keys in turn. Returns their replies.
 async fn many_increments(core: Rc<Core>) -> Vec<(&'static str, i64)> {
     let sessions: Vec<_> = (0..SESSIONS)
         .map(|_| {
@@ -149,8 +149,8 @@ fn a_session_that_leaves_is_not_missed() {
             assert_eq!(
                 replies.unwrap(),
                 [
-                    commands::Reply::Integer(round),
-                    commands::Reply::Bulk(left.into_bytes().into()),
+                    engine::Reply::Integer(round),
+                    engine::Reply::Bulk(left.into_bytes().into()),
                 ]
             );
         }

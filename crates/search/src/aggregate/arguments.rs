@@ -75,7 +75,6 @@ impl<'a> Arguments<'a> {
         let word = rest.next("FT.AGGREGATE")?;
         match word.to_ascii_uppercase().as_slice() {
             b"ADDSCORES" => self.with_scores = true,
-            b"WITHCOUNT" | b"WITHOUTCOUNT" => {}
             b"WITHCURSOR" => self.cursor = Some(rest.cursor()?),
             b"LOAD"
                 if self

@@ -1,7 +1,6 @@
 //! `GROUPBY`: the reducers of each distinct key, in the order of the keys.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use super::reducer::Reducer;
 use super::row::{Drained, ITEM_BYTES, Memory, Ordered, Row, search_steps};
@@ -18,6 +17,8 @@ pub(super) struct Grouping {
 pub(super) struct Groups<'p> {
     grouping: &'p Grouping,
     groups: BTreeMap<Vec<Ordered>, Group>,
+    /// The key of the group that a row joins. Its allocation is reused.
+    key: Vec<Ordered>,
     /// The results of the first group's reducers that have finished.
     results: Vec<Value>,
 }
@@ -32,6 +33,7 @@ impl<'p> Groups<'p> {
         Groups {
             grouping,
             groups: BTreeMap::new(),
+            key: Vec::new(),
             results: Vec::new(),
         }
     }
@@ -43,42 +45,38 @@ impl<'p> Groups<'p> {
         memory: &mut Memory,
         work: &mut Work,
     ) -> Result<(), Error> {
-        let choices: Vec<&[Value]> = (self.grouping.keys.iter())
-            .map(|cell| match row.or_null(*cell) {
-                Value::List(items) if items.is_empty() => &[Value::Null],
-                Value::List(items) => items.as_slice(),
-                value => std::slice::from_ref(value),
-            })
-            .collect();
+        let grouping = self.grouping;
+        let choices = grouping.keys.iter().map(|cell| match row.or_null(*cell) {
+            Value::List(items) if items.is_empty() => &[Value::Null],
+            Value::List(items) => items.as_slice(),
+            value => std::slice::from_ref(value),
+        });
         let count =
-            (choices.iter()).fold(1, |count: usize, items| count.saturating_mul(items.len()));
+            (choices.clone()).fold(1, |count: usize, items| count.saturating_mul(items.len()));
         for mut combination in 0..count {
-            let key = choices.iter().map(|items| {
+            let key = choices.clone().map(|items| {
                 let item = &items[combination % items.len()];
                 combination /= items.len();
                 Ordered(item.clone())
             });
-            self.add_to(key.collect(), row, memory, work)?;
+            self.key.clear();
+            self.key.extend(key);
+            self.add_to_key(row, memory, work)?;
         }
         Ok(())
     }
 
-    fn add_to(
-        &mut self,
-        key: Vec<Ordered>,
-        row: &Row,
-        memory: &mut Memory,
-        work: &mut Work,
-    ) -> Result<(), Error> {
-        let key_bytes: usize = key.iter().map(|part| part.0.memory_bytes()).sum();
+    fn add_to_key(&mut self, row: &Row, memory: &mut Memory, work: &mut Work) -> Result<(), Error> {
+        let key_bytes: usize = self.key.iter().map(|part| part.0.memory_bytes()).sum();
         work.spend(key_bytes as u64 / 16 + search_steps(self.groups.len(), key_bytes))?;
-        let group = match self.groups.entry(key) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => {
+        let group = match self.groups.get_mut(&self.key) {
+            Some(group) => group,
+            None => {
                 let reducers = self.grouping.reducers.clone();
                 let bytes = 4 * ITEM_BYTES + key_bytes + size_of_val(reducers.as_slice());
                 memory.hold(bytes)?;
-                entry.insert(Group { reducers, bytes })
+                let entry = self.groups.entry(Vec::from_iter(self.key.drain(..)));
+                entry.or_insert(Group { reducers, bytes })
             }
         };
         for reducer in &mut group.reducers {

@@ -13,7 +13,7 @@ use super::row::{Drained, Memory, Row, fields_bytes};
 use super::sort::Sorter;
 use crate::content::Fields;
 use crate::expression::{Expression, ROW_STEPS_MAX, is_true};
-use crate::index::Hit;
+use crate::index::{Hit, PackedRow};
 use crate::text::lower_case;
 use crate::{Error, Value, Work};
 
@@ -80,24 +80,41 @@ impl<'a> Pipeline<'a> {
             let value = match source {
                 Source::Key => Some(Value::Text(hit.key.clone())),
                 Source::Score => Some(Value::Number(hit.score)),
-                Source::Distance(at) => {
-                    (hit.distances.get(*at).copied().flatten()).map(|it| Value::Number(it.into()))
-                }
+                Source::Terms if hit.terms.is_empty() => Some(Value::Null),
+                Source::Terms => Some(Value::List(
+                    hit.terms.iter().cloned().map(Value::Text).collect(),
+                )),
+                Source::Distance(at) => hit.distance(*at, &self.plan.double_distances),
             };
             row.set(*cell, value);
         }
         work.spend(fields_bytes(&hit.fields) as u64 / 16)?;
         for (name, value) in hit.fields {
-            match (self.plan.fields.get(&name), value) {
-                (Some(Target::LowerCase(cell)), Value::Text(text)) => {
-                    row.set(*cell, Some(Value::Text(lower_case(&text))));
-                }
-                (Some(Target::Cell(cell) | Target::LowerCase(cell)), value) => {
-                    row.set(*cell, Some(value));
-                }
-                (Some(Target::Hidden), _) => {}
-                (None, value) => row.rest.push((name, value)),
+            match self.plan.fields.get(&name) {
+                Some(target) => store(&mut row, *target, value),
+                None => row.rest.push((name, value)),
             }
+        }
+        self.feed(0, row, work)
+    }
+
+    /// Like [`Pipeline::push`], if the aggregation [takes rows](super::Aggregation::takes_rows).
+    ///
+    /// # Errors
+    /// The same, or the row is invalid.
+    pub fn push_row(&mut self, packed: PackedRow<'_>, work: &mut Work) -> Result<(), Error> {
+        let mut row = Row::default();
+        for (cell, _) in &self.plan.sources {
+            row.set(*cell, Some(Value::Text(packed.key.to_vec())));
+        }
+        for cell in packed.cells() {
+            let found =
+                (cell.ok()).and_then(|(at, it)| Some((self.plan.named.get(usize::from(at))?, it)));
+            let Some((target, value)) = found else {
+                return Err(Error::Invalid("A shard has returned an invalid row".into()));
+            };
+            work.spend(2 + value.memory_bytes() as u64 / 16)?;
+            store(&mut row, *target, value);
         }
         self.feed(0, row, work)
     }
@@ -190,9 +207,26 @@ impl<'a> Pipeline<'a> {
             fields.extend(value.map(|value| (name.clone(), value)));
         }
         fields.append(&mut row.rest);
+        for (_, value) in &mut fields {
+            value.replace_numerals(|_, text| Value::Text(text.to_vec()));
+        }
         // Missing properties leave unused capacity, which the limit does not count.
         fields.shrink_to_fit();
         self.memory.hold(fields_bytes(self.rows.push_mut(fields)))
+    }
+}
+
+fn store(row: &mut Row, target: Target, value: Value) {
+    match (target, value) {
+        (Target::LowerCase(cell), Value::Text(mut text)) => {
+            match text.is_ascii() {
+                true => text.make_ascii_lowercase(),
+                false => text = lower_case(&text),
+            }
+            row.set(cell, Some(Value::Text(text)));
+        }
+        (Target::Cell(cell) | Target::LowerCase(cell), value) => row.set(cell, Some(value)),
+        (Target::Hidden, _) => {}
     }
 }
 
@@ -203,9 +237,7 @@ fn first_match(array: &Value) -> Option<Value> {
     let parsed = json::codec::text::read(str::from_utf8(text).ok()?, None, usize::MAX).ok()?;
     let first = parsed.node.view().children().next()?.value;
     Some(match first.kind() {
-        json::Kind::Null => Value::Null,
-        json::Kind::Number => Value::Number(first.number()?.to_f64()),
-        json::Kind::String => Value::Text(first.string()?.into_owned().into_bytes()),
-        _ => Value::Text(first.to_text().into_owned().into_bytes()),
+        json::Kind::Boolean => Value::Text(first.to_text().into_owned().into_bytes()),
+        _ => crate::source::value(first),
     })
 }

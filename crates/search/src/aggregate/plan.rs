@@ -13,7 +13,7 @@ use super::row::SortKey;
 use super::{NAME_BYTES_MAX, SAMPLE_MAX};
 use crate::Error;
 use crate::content::Projection;
-use crate::expression::{Expression, PROPERTIES_MAX, excerpt};
+use crate::expression::{Expression, MATCHED_TERMS, PROPERTIES_MAX, excerpt};
 use crate::query::Query;
 use crate::schema::{Field, FieldId, FieldKind, KeyType, Schema};
 
@@ -24,8 +24,12 @@ const SORTED_ROWS: usize = 10;
 pub(super) struct Plan {
     /// The cells that are not from a hit's fields.
     pub(super) sources: Vec<(usize, Source)>,
+    /// [`Query::double_distances`].
+    pub(super) double_distances: Vec<usize>,
     /// What becomes of a hit's field of that name. Others are from `LOAD *`.
     pub(super) fields: BTreeMap<Vec<u8>, Target>,
+    /// The same for each of [`Projection::named`].
+    pub(super) named: Vec<Target>,
     pub(super) steps: Vec<Step>,
     /// The names and cells of the result.
     pub(super) shown: Vec<(Vec<u8>, usize)>,
@@ -35,6 +39,8 @@ pub(super) struct Plan {
 pub(super) enum Source {
     Key,
     Score,
+    /// For `matched_terms`.
+    Terms,
     /// A position in [`Query::distance_names`].
     Distance(usize),
 }
@@ -95,6 +101,8 @@ impl Plan {
             columns,
             ..
         } = planner;
+        plan.double_distances.clone_from(&query.double_distances);
+        plan.named = Vec::from_iter(projection.named.iter().map(|(_, name)| plan.fields[name]));
         projection.sortable = plan.sortable(&projection, schema);
         plan.shown = (columns
             .into_iter()
@@ -120,6 +128,10 @@ impl Plan {
         };
         (schema.key_type == KeyType::Hash && !projection.has_all).then_some(())?;
         projection.named.iter().map(field).collect()
+    }
+
+    pub(super) fn reads_terms(&self) -> bool {
+        (self.sources.iter()).any(|(_, source)| matches!(source, Source::Terms))
     }
 
     /// A limit that every hit reaches in its order, with its position among the steps.
@@ -276,11 +288,25 @@ impl Planner<'_> {
     }
 
     fn operands(&mut self, expression: &Expression) -> Result<Vec<usize>, Error> {
-        (expression
-            .properties()
-            .iter()
-            .map(|name| self.operand(name)))
-        .collect()
+        let operand = |name: &Vec<u8>| match name == MATCHED_TERMS {
+            true => self.matched_terms(),
+            false => self.operand(name),
+        };
+        expression.properties().iter().map(operand).collect()
+    }
+
+    /// A cell without a name. As in Redis, a group has matched no terms.
+    fn matched_terms(&mut self) -> Result<usize, Error> {
+        let cell = self.new_cell()?;
+        match self.is_grouped {
+            true => {
+                self.plan
+                    .steps
+                    .push(Step::Apply(Expression::parse(b"NULL")?, Vec::new(), cell));
+            }
+            false => self.plan.sources.push((cell, Source::Terms)),
+        }
+        Ok(cell)
     }
 
     fn sort_key(&mut self, name: &[u8], is_descending: bool) -> Result<SortKey, Error> {
@@ -372,6 +398,10 @@ impl Planner<'_> {
                 };
                 return Ok((Reducer::first(column.cell, by), column.is_array));
             }
+            (b"MIN" | b"MAX", [name]) => {
+                Reducer::Extreme(self.sort_key(name, function == b"MAX")?, None)
+            }
+            (b"COLLECT", _) => return Err(Error::Invalid("COLLECT is not supported".into())),
             (_, [name]) if let Some(result) = Summary::by_name(&function) => {
                 Reducer::Statistic(self.operand(name)?, Summary::default(), result)
             }

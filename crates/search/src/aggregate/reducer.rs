@@ -20,6 +20,8 @@ pub(super) enum Reducer {
     Count(u64),
     /// The cell, the state, and its result.
     Statistic(usize, Summary, fn(&Summary) -> f64),
+    /// `MIN` or `MAX`, as it is stored.
+    Extreme(SortKey, Option<Value>),
     Distinct {
         cell: usize,
         values: BTreeSet<Ordered>,
@@ -34,7 +36,7 @@ pub(super) enum Reducer {
         total: u64,
         /// So many have been removed while finishing.
         passed: u64,
-        result: f64,
+        result: Value,
     },
     First {
         cell: usize,
@@ -72,7 +74,7 @@ impl Reducer {
             counts: BTreeMap::new(),
             total: 0,
             passed: 0,
-            result: 0.0,
+            result: Value::Number(0.0),
         }
     }
 
@@ -112,6 +114,20 @@ impl Reducer {
                     summary.add(number);
                 }
             }
+            Reducer::Extreme(by, best) => {
+                let is_better = |new: &Value| {
+                    new.number().is_some_and(|it| !it.is_nan())
+                        && best
+                            .as_ref()
+                            .is_none_or(|best| by.compare(new, best).is_lt())
+                };
+                if let Some(new) = read(by.cell, 0)?.to_numeral().filter(is_better) {
+                    return Ok((
+                        new.memory_bytes(),
+                        best.replace(new).map_or(0, |it| it.memory_bytes()),
+                    ));
+                }
+            }
             Reducer::Distinct { cell, values, .. } => {
                 let value = read(*cell, values.len())?;
                 if *value != Value::Null && values.insert(Ordered(value.clone())) {
@@ -124,7 +140,7 @@ impl Reducer {
                 total,
                 ..
             } => {
-                if let Some(number) = read(*cell, counts.len())?.to_number().map(Value::Number) {
+                if let Some(number) = read(*cell, counts.len())?.to_numeral() {
                     let count = counts.entry(Ordered(number.clone())).or_default();
                     (*count, *total) = (*count + 1, *total + 1);
                     if *count == 1 {
@@ -174,6 +190,7 @@ impl Reducer {
         Ok(Some(match self {
             Reducer::Count(count) => Value::Number(*count as f64),
             Reducer::Statistic(_, summary, result) => Value::Number(result(summary)),
+            Reducer::Extreme(_, best) => best.take().unwrap_or(Value::Number(0.0)),
             Reducer::Distinct { values, result, .. } => {
                 match (values.pop_first(), result) {
                     (None, result) => return Ok(Some(mem::take(result))),
@@ -192,8 +209,8 @@ impl Reducer {
                 result,
                 ..
             } => {
-                let Some((Ordered(Value::Number(number)), count)) = counts.pop_first() else {
-                    return Ok(Some(Value::Number(*result)));
+                let Some((Ordered(number), count)) = counts.pop_first() else {
+                    return Ok(Some(mem::take(result)));
                 };
                 if *passed == 0 || (*passed as f64) < *fraction * *total as f64 {
                     *result = number;
@@ -207,13 +224,11 @@ impl Reducer {
     }
 }
 
-/// What `SUM`, `MIN`, `MAX`, `AVG` and `STDDEV` need to know of their numbers.
+/// What `SUM`, `AVG` and `STDDEV` need to know of their numbers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Summary {
     count: f64,
     sum: f64,
-    least: f64,
-    most: f64,
     mean: f64,
     /// The sum of the squared differences from the mean, by Welford's method.
     squares: f64,
@@ -224,8 +239,6 @@ impl Summary {
     pub(super) fn by_name(name: &[u8]) -> Option<fn(&Summary) -> f64> {
         Some(match name {
             b"SUM" => |it| it.sum,
-            b"MIN" => |it| it.least,
-            b"MAX" => |it| it.most,
             b"AVG" => |it| it.sum / it.count.max(1.0),
             b"STDDEV" => |it| libm::sqrt(it.squares / (it.count - 1.0).max(1.0)),
             _ => return None,
@@ -233,12 +246,8 @@ impl Summary {
     }
 
     fn add(&mut self, number: f64) {
-        if self.count == 0.0 {
-            (self.least, self.most) = (number, number);
-        }
         self.count += 1.0;
         self.sum += number;
-        (self.least, self.most) = (self.least.min(number), self.most.max(number));
         let difference = number - self.mean;
         self.mean += difference / self.count;
         self.squares += difference * (number - self.mean);

@@ -26,8 +26,13 @@ impl Row {
     }
 
     pub(super) fn set(&mut self, cell: usize, value: Option<Value>) {
-        self.cells.resize(self.cells.len().max(cell + 1), None);
-        self.cells[cell] = value;
+        if let Some(old) = self.cells.get_mut(cell) {
+            *old = value;
+        } else {
+            self.cells.reserve(cell + 1 - self.cells.len());
+            self.cells.resize_with(cell, || None);
+            self.cells.push(value);
+        }
     }
 
     pub(super) fn memory_bytes(&self) -> usize {

@@ -46,7 +46,7 @@ fn hits(aggregation: &Aggregation, documents: &[impl AsRef<str>]) -> Vec<Hit> {
         Hit {
             key: format!("d{at}").into(),
             score: at as f64,
-            distances: vec![Some(at as f32 / 4.0)],
+            distances: vec![Some(at as f64 / 4.0)],
             fields: loaded.chain(others.cloned()).collect(),
             ..Hit::default()
         }
@@ -207,7 +207,8 @@ fn invalid_arguments_are_refused() {
         * GROUPBY 1 @t FILTER @n -> Property `n` not loaded nor in pipeline
         * GROUPBY 1 @t LOAD 1 n -> LOAD cannot be applied after projectors or reducers
         * GROUPBY 1 @t REDUCE COUNT 0 AS t -> Property `t` specified more than once
-        * GROUPBY 0 REDUCE COLLECT 1 t -> No such reducer: COLLECT with 1 arguments
+        * GROUPBY 0 REDUCE COLLECT 1 t -> COLLECT is not supported
+        * GROUPBY 0 REDUCE MEDIAN 1 t -> No such reducer: MEDIAN with 1 arguments
         * GROUPBY 0 REDUCE QUANTILE 2 n nan -> Bad arguments for QUANTILE: Percentage must be between 0.0 and 1.0
         * GROUPBY 0 REDUCE RANDOM_SAMPLE 2 n 1001 -> An aggregation may have at most 1000 values in a RANDOM_SAMPLE
         * SORTBY 1 @n SORTBY 1 @t -> Multiple SORTBY steps are not allowed. Sort multiple fields in a single step

@@ -96,6 +96,11 @@ impl<'l> Marker<'l> {
         }))
     }
 
+    /// Whether the field with that identifier is rewritten.
+    pub(super) fn marks(&self, identifier: &[u8]) -> bool {
+        self.highlighted.contains(identifier) || self.summarized.contains(identifier)
+    }
+
     /// The text as it is returned for the field with that identifier.
     pub(super) fn apply(
         &self,
@@ -148,7 +153,7 @@ impl<'l> Marker<'l> {
         work: &mut Work,
     ) -> Result<Vec<Match>, Error> {
         work.spend(text.len() as u64)?;
-        let listed = self.stop_words.0.as_ref().map_or(0, Vec::len) as u64;
+        let listed = self.stop_words.listed.as_ref().map_or(0, Vec::len) as u64;
         let stems = self.stemmed.contains(identifier);
         let is_phonetic = self.phonetic.contains(identifier);
         let mut find = |term: &[u8]| {

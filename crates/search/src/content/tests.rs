@@ -35,10 +35,12 @@ fn load_within(
         root: Node::And(root, None),
         knn: None,
         distance_names: Vec::new(),
+        double_distances: Vec::new(),
         keys: None,
         scorer: Scorer::Bm25,
         payload: Vec::new(),
         yields_payloads: false,
+        yields_terms: false,
     };
     let schema = schema(definition);
     let loader = Loader::new(projection, &schema, &query);
@@ -46,10 +48,11 @@ fn load_within(
         let name = name.escape_ascii();
         match value {
             Value::Text(text) => format!("{name}={}", String::from_utf8(text).unwrap()),
+            Value::Numeral(number, text) => format!("{name}:{number}:{}", text.escape_ascii()),
             other => format!("{name}:{other:?}"),
         }
     };
-    match loader.and_then(|it| it.load(source, &mut Work::within(steps))) {
+    match loader.and_then(|it| it.load(b"k", source, &mut Work::within(steps))) {
         Ok(fields) => fields.into_iter().map(show).collect::<Vec<_>>().join("|"),
         Err(error) => error.to_string(),
     }
@@ -78,12 +81,12 @@ fn a_hash_returns_attributes_and_plain_fields_once() {
     };
     assert_eq!(load(&returning("*")), "t=x|n=1.50|p=2.0");
     assert_eq!(
-        load(&returning("u t n u gone p=q n=q s")),
-        "u=x|t=x|n=1.5|q=2.0|s=1"
+        load(&returning("u t n u gone p=q n=q s __key=id")),
+        "u=x|t=x|n=1.50|q=2.0|s=1|id=k"
     );
     let mut projection = returning("n p *");
     projection.has_numbers = true;
-    assert_eq!(load(&projection), "n:Number(1.5)|p=2.0|t=x");
+    assert_eq!(load(&projection), "n:1.5:1.50|p=2.0|t=x");
 }
 
 #[test]
@@ -102,14 +105,14 @@ fn json_returns_the_first_match_or_all() {
     let names = "t n l $.l=all $.b=b $.z=z $.gone b";
     assert_eq!(
         load(names, false, false),
-        r#"t=a"|n=1|l=x|all=["x","y"]|b=1|z:Null"#
+        r#"t=a"|n=1.0|l=x|all=["x","y"]|b=1|z:Null"#
     );
     assert_eq!(
         load(names, true, false),
         r#"t=["a\""]|n=[1.0]|l=["x","y"]|all=[["x","y"]]|b=[true]|z=[null]"#
     );
-    assert_eq!(load("n $.b", false, true), "n:Number(1.0)|$.b:Number(1.0)");
-    assert_eq!(load("n l", true, true), r#"n:Number(1.0)|l=["x","y"]"#);
+    assert_eq!(load("n $.b", false, true), "n:1:1.0|$.b:Number(1.0)");
+    assert_eq!(load("n l", true, true), r#"n:1:1.0|l=["x","y"]"#);
     for names in ["*", "$", "$ *"] {
         assert_eq!(load(names, false, false), format!("$={text}"));
         assert_eq!(load(names, true, false), format!("$=[{text}]"));
@@ -118,11 +121,22 @@ fn json_returns_the_first_match_or_all() {
 }
 
 #[test]
-fn numbers_keep_their_digits() {
-    for text in ["9007199254740993", "1700000000.123456", "inf", "x"] {
-        assert_eq!(shortened(text.into()), text.as_bytes());
-    }
-    assert_eq!(shortened("1.7e12".into()), b"1700000000000");
+fn json_is_highlighted_with_and_without_a_list_of_fields() {
+    let node = document(r#"{"a":"\"run\"","l":["x","runs"]}"#);
+    let load = |names, has_all_matches| {
+        let projection = Projection {
+            has_all_matches,
+            highlight: highlight(&[]),
+            ..returning(names)
+        };
+        load(
+            &projection,
+            "ON JSON SCHEMA $.a AS a TEXT $.l AS l TEXT",
+            Source::Json(node.view()),
+        )
+    };
+    assert_eq!(load("a l", true), r#"a=["\"<run>\""]|l=[["x","<runs>"]]"#);
+    assert!(load("*", false).starts_with(r#"a="<run>"|l=["x","<runs>"]|$={"a":"\"run\"""#));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use chrono::{Datelike, Timelike};
 
 use super::time::{self, Time};
-use super::{RESULT_BYTES_MAX, excerpt, number, truth};
+use super::{MATCHED_TERMS_MAX, RESULT_BYTES_MAX, excerpt, number, truth};
 use crate::{Error, Value, Work};
 
 /// Redis's, in meters.
@@ -53,6 +53,8 @@ impl Function {
             b"substr" => (Other(substring), 3..=3),
             b"format" => (Other(format), 1..=usize::MAX),
             b"split" => (Other(split), 1..=3),
+            // The parser adds the terms as a first argument.
+            b"matched_terms" => (Other(first_terms), 1..=2),
             b"to_number" => unary(Other(|args, _| number(&args[0]).map(Value::Number))),
             b"to_str" => unary(Other(|args, _| {
                 Ok(Value::Text(args[0].to_text().unwrap_or_default().into()))
@@ -126,6 +128,20 @@ fn recase(value: &Value, convert: fn(&str) -> String, work: &mut Work) -> Result
         out.extend_from_slice(chunk.invalid());
     }
     Ok(Value::Text(out))
+}
+
+/// As in Redis, an invalid count is ignored.
+fn first_terms(args: &Args<'_>, work: &mut Work) -> Result<Value, Error> {
+    let Value::List(terms) = &*args[0] else {
+        return Ok(Value::Null);
+    };
+    work.spend(terms.len() as u64)?;
+    let count = args
+        .get(1)
+        .and_then(|it| it.to_number())
+        .filter(|it| *it >= 1.0);
+    let count = count.map_or(MATCHED_TERMS_MAX, |it| it as usize);
+    Ok(Value::List(terms.iter().take(count).cloned().collect()))
 }
 
 fn starts_with(args: &Args<'_>, _: &mut Work) -> Result<Value, Error> {

@@ -4,7 +4,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::functions::Function;
-use super::{DEPTH_MAX, Expression, Node, Operator, PROPERTIES_MAX, TEXT_BYTES_MAX, excerpt};
+use super::{
+    DEPTH_MAX, Expression, MATCHED_TERMS, Node, Operator, PROPERTIES_MAX, TEXT_BYTES_MAX, excerpt,
+};
+use crate::value::rounding_error;
 use crate::{Error, Value};
 
 /// The precedence of the comparisons, which the operand of `!` includes.
@@ -95,8 +98,17 @@ impl<'t> Parser<'t> {
         }
         for (sign, factor) in [("-", -1.0), ("+", 1.0)] {
             if self.take(sign) {
-                let factor = Box::new(Node::Literal(Value::Number(factor)));
-                return Ok(Node::Chain(factor, vec![(TIMES, self.chain(SIGN, depth)?)]));
+                return Ok(match self.chain(SIGN, depth)? {
+                    // A product would be rounded.
+                    numeral @ Node::Literal(Value::Numeral(..)) if factor > 0.0 => numeral,
+                    Node::Literal(Value::Numeral(number, text)) if number > 0.0 => {
+                        Node::Literal(Value::numeral(-number, &[b"-", &text[..]].concat()))
+                    }
+                    operand => Node::Chain(
+                        Box::new(Node::Literal(Value::Number(factor))),
+                        vec![(TIMES, operand)],
+                    ),
+                });
             }
         }
         if self.take("@") {
@@ -124,7 +136,10 @@ impl<'t> Parser<'t> {
         });
         let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
         number
-            .map(|number| Node::Literal(Value::Number(number)))
+            .map(|number| match rounding_error(text) {
+                0 => Node::Literal(Value::Number(number)),
+                _ => Node::Literal(Value::numeral(number, text)),
+            })
             .ok_or_else(|| {
                 self.rest = start;
                 self.syntax_error()
@@ -142,6 +157,10 @@ impl<'t> Parser<'t> {
         if name.is_empty() {
             return Err(self.syntax_error());
         }
+        self.property_named(name)
+    }
+
+    fn property_named(&mut self, name: Vec<u8>) -> Result<Node, Error> {
         let at = *self.positions.entry(name).or_insert_with_key(|name| {
             self.properties.push(name.clone());
             self.properties.len() - 1
@@ -179,6 +198,9 @@ impl<'t> Parser<'t> {
                 self.expect(",")?;
             }
             args.push(self.chain(0, depth)?);
+        }
+        if name.eq_ignore_ascii_case(b"matched_terms") {
+            args.insert(0, self.property_named(MATCHED_TERMS.to_vec())?);
         }
         match arity.contains(&args.len()) {
             true => Ok(Node::Call(function, args)),

@@ -126,7 +126,8 @@ fn invalid_texts_are_refused() {
         'a -> Syntax error at offset 2 near ''
         abs(1,) -> Syntax error at offset 6 near ')'
         bar -> Unknown symbol 'bar'
-        matched_terms() -> Unknown or unsupported function name 'matched_terms'
+        matched() -> Unknown or unsupported function name 'matched'
+        matched_terms(1, 2) -> Invalid number of arguments for function 'matched_terms'
         abs(1, 2) -> Invalid number of arguments for function 'abs'",
     );
 }
@@ -139,7 +140,7 @@ fn properties_come_once_and_null_is_missing() {
         [&b"$.a[*].b"[..], b"x-y", b"__key"]
     );
     assert_eq!(expression.holds(&|_| &Value::Number(0.0)), Ok(true));
-    assert!(expression.holds(&|_| &Value::Null).is_err());
+    assert_eq!(expression.holds(&|_| &Value::Null), Ok(false));
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use vectors::VectorId;
 
-use super::lexicon::{Dictionary, Lexicon, TermId, entry_bytes};
-use super::{allocation_bytes, ordered};
+use super::lexicon::{Dictionary, Lexicon, TermId};
+use super::{DocumentId, allocation_bytes, ordered, shared_bytes, tree_bytes};
 use crate::schema::{Field, FieldId, FieldKind, Schema};
 use crate::source::Values;
 use crate::text::{self, Language, metaphone};
@@ -17,17 +17,23 @@ const NONE: u32 = u32::MAX;
 const HEADER: usize = 3;
 /// The unused places between two values of a field. With Redis's `MULTI_TEXT_SLOP` of 100, it has as many.
 const VALUE_GAP: u32 = 99;
+/// About the memory of a token and its stem while their document is built, and that of a new term.
+const TOKEN_BYTES: usize = 32;
+const TERM_BYTES: usize = 160;
+/// Tokens are sorted by so many of their bytes at a time, up to that offset.
+const HEAD_BYTES: usize = 4;
+const HEADS_OFFSET_MAX: usize = 64;
 
-/// An immutable document. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
+/// A document, of which only [single numbers](Document::replace_number) can change. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
 ///
 /// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
 ///   or a term and [`NONE`], or [`NONE`] twice.
 /// - `TEXT`: the same, with a term for each token, stem and sound; then the position of each; then the position after each value;
 ///   then the [place](Occurrences::place) of its first token.
-/// - `NUMERIC`: two for each number, which is [`ordered`].
+/// - `NUMERIC`: two for each number, which is [`ordered`]; then, if the first has a text, where that starts in `sort_texts`. A NUL ends it.
 /// - `GEO`: two for the bits of each longitude and latitude.
 /// - `VECTOR`: the id of each vector.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Document {
     pub(super) key: Arc<[u8]>,
     pub(super) score: f64,
@@ -46,7 +52,7 @@ impl Document {
         &self.sort_texts[self.sort_texts.len() - self.payload_bytes as usize..]
     }
 
-    fn cells(&self, field: FieldId) -> &[u32] {
+    pub(super) fn cells(&self, field: FieldId) -> &[u32] {
         let at = |at: usize| (self.cells[usize::from(field) + at] & !MISSING) as usize;
         &self.cells[at(0)..at(1)]
     }
@@ -90,6 +96,23 @@ impl Document {
         pairs.iter().map(|&[high, low]| join(high, low))
     }
 
+    /// Replaces the first number of a `NUMERIC` field, which must have one. Both are [`ordered`].
+    pub(super) fn replace_number(&mut self, field: FieldId, number: u64) -> u64 {
+        let start = (self.cells[usize::from(field)] & !MISSING) as usize;
+        let cells = self.cells[start..].first_chunk_mut();
+        let [high, low] = std::mem::replace(cells.expect("it has a number"), split(number));
+        join(high, low)
+    }
+
+    /// Of a `NUMERIC` field, the text of [`Values::Numbers`].
+    pub(super) fn numeral(&self, field: FieldId) -> &[u8] {
+        let [start] = *self.cells(field).as_chunks::<2>().1 else {
+            return &[];
+        };
+        let mut texts = self.sort_texts[start as usize..].split(|byte| *byte == 0);
+        texts.next().unwrap_or_default()
+    }
+
     /// Of a `GEO` field.
     pub(super) fn points(&self, field: FieldId) -> impl ExactSizeIterator<Item = (f64, f64)> {
         let float = |high, low| f64::from_bits(join(high, low));
@@ -104,7 +127,8 @@ impl Document {
 
     /// Its allocations, and its entry among the keys.
     pub(super) fn memory_bytes(&self) -> usize {
-        entry_bytes(&self.key)
+        shared_bytes(&self.key)
+            + tree_bytes::<(Arc<[u8]>, DocumentId)>(1)
             + allocation_bytes(size_of_val(&*self.cells))
             + allocation_bytes(self.sort_texts.len())
     }
@@ -116,6 +140,11 @@ fn join(high: u32, low: u32) -> u64 {
 
 fn split(bits: u64) -> [u32; 2] {
     [(bits >> 32) as u32, bits as u32]
+}
+
+/// See [`Occurrences::repeats`], given the positions of the term.
+pub(super) fn repeats(positions: &[u32]) -> u32 {
+    positions.len().saturating_sub(1) as u32
 }
 
 /// The terms of one field of a document.
@@ -152,6 +181,11 @@ impl<'d> Occurrences<'d> {
         })
     }
 
+    /// The occurrences of a term after the first. A tag has none.
+    pub(super) fn repeats(self, term: TermId) -> u32 {
+        self.find(term).map_or(0, repeats)
+    }
+
     /// Each distinct term with its ascending positions.
     pub(super) fn distinct(self) -> impl Iterator<Item = (TermId, &'d [u32])> {
         let mut end = 0;
@@ -167,15 +201,59 @@ impl<'d> Occurrences<'d> {
 #[derive(Default)]
 pub(super) struct Tokens {
     bytes: Vec<u8>,
-    token_ends: Vec<usize>,
+    token_ends: Vec<u32>,
     value_ends: Vec<u32>,
+    /// After [`Drafts::sort`], the positions in the order of their tokens.
+    sorted: Vec<u32>,
 }
 
 impl Tokens {
     fn get(&self, position: u32) -> &[u8] {
         let position = position as usize;
         let start = position.checked_sub(1).map_or(0, |it| self.token_ends[it]);
-        &self.bytes[start..self.token_ends[position]]
+        &self.bytes[start as usize..self.token_ends[position] as usize]
+    }
+
+    /// The positions in the order of their tokens.
+    fn sort(&self) -> Vec<u32> {
+        let positions = 0..self.token_ends.len() as u32;
+        // The memory that is assumed for a text does not cover wider entries for tokens this short.
+        if self.bytes.len() < HEAD_BYTES * positions.len() {
+            let mut sorted = Vec::from_iter(positions);
+            sorted.sort_unstable_by_key(|position| self.get(*position));
+            return sorted;
+        }
+        let mut entries = Vec::from_iter(positions.map(u64::from));
+        self.sort_from(0, &mut entries);
+        entries.iter().map(|entry| *entry as u32).collect()
+    }
+
+    /// Sorts entries whose tokens do not differ before `offset`. The low half of each is a position. The high half gets the next bytes of
+    /// its token, so that a comparison need not read the token, which in a long text is in no cache.
+    fn sort_from(&self, offset: usize, entries: &mut [u64]) {
+        for entry in entries.iter_mut() {
+            let position = *entry as u32;
+            let mut bytes = self.get(position).iter().skip(offset);
+            let head: [u8; HEAD_BYTES] = std::array::from_fn(|_| *bytes.next().unwrap_or(&0));
+            *entry = join(u32::from_be_bytes(head), position);
+        }
+        entries.sort_unstable();
+        for run in entries.chunk_by_mut(|one, other| one >> 32 == other >> 32) {
+            // A head that ends with 0 is mostly the end of its tokens.
+            let goes_on = (run[0] >> 32) as u8 != 0;
+            match run.len() {
+                1 => {}
+                16.. if goes_on && offset < HEADS_OFFSET_MAX => {
+                    self.sort_from(offset + HEAD_BYTES, run);
+                }
+                _ => run.sort_unstable_by_key(|entry| self.get(*entry as u32)),
+            }
+        }
+    }
+
+    /// The positions of each distinct token.
+    fn runs(&self) -> impl Iterator<Item = &[u32]> {
+        self.sorted.chunk_by(|a, b| self.get(*a) == self.get(*b))
     }
 
     /// Each token, stem and sound with its position, in ascending order.
@@ -185,10 +263,8 @@ impl Tokens {
         is_phonetic: bool,
         lexicon: &mut Lexicon,
     ) -> Vec<(TermId, u32)> {
-        let mut positions: Vec<u32> = (0..self.token_ends.len() as u32).collect();
-        positions.sort_unstable_by_key(|position| self.get(*position));
-        let mut all = Vec::with_capacity(positions.len());
-        for run in positions.chunk_by(|a, b| self.get(*a) == self.get(*b)) {
+        let mut all = Vec::with_capacity(self.sorted.len());
+        for run in self.runs() {
             let token = self.get(run[0]);
             let stem = language.map(|language| language.stem(token));
             let stem = stem.filter(|stem| stem != token);
@@ -215,8 +291,9 @@ pub(super) enum Draft {
     Text(Tokens, Option<Vec<u8>>),
     /// Distinct and ascending, with the sort key.
     Tags(Vec<Vec<u8>>, Vec<u8>),
-    Cells(Vec<u32>),
-    Vectors(Vec<Vec<f32>>),
+    /// With the text of a number.
+    Cells(Vec<u32>, Vec<u8>),
+    Vectors(Vec<Vec<f64>>),
 }
 
 /// The text by which a value sorts.
@@ -235,12 +312,12 @@ impl Draft {
                 let mut tokens = Tokens::default();
                 for value in texts.iter().filter(|_| field.is_indexed) {
                     if value.is_empty() && field.indexes_empty {
-                        tokens.token_ends.push(tokens.bytes.len());
+                        tokens.token_ends.push(tokens.bytes.len() as u32);
                     }
                     language.tokenize(value, &mut |token, _| {
                         if !schema.stop_words.contains(token) {
                             tokens.bytes.extend_from_slice(token);
-                            tokens.token_ends.push(tokens.bytes.len());
+                            tokens.token_ends.push(tokens.bytes.len() as u32);
                         }
                     });
                     tokens.value_ends.push(tokens.token_ends.len() as u32);
@@ -254,12 +331,16 @@ impl Draft {
                 tags.dedup();
                 Draft::Tags(tags, sort_text(field, &first))
             }
-            (FieldKind::Numeric, Values::Numbers(numbers)) => {
-                Draft::Cells(numbers.into_iter().map(ordered).flat_map(split).collect())
-            }
+            (FieldKind::Numeric, Values::Numbers(numbers, text)) => Draft::Cells(
+                numbers.into_iter().map(ordered).flat_map(split).collect(),
+                text,
+            ),
             (FieldKind::Geo, Values::Points(points)) => {
                 let floats = points.into_iter().flat_map(<[f64; 2]>::from);
-                Draft::Cells(floats.map(f64::to_bits).flat_map(split).collect())
+                Draft::Cells(
+                    floats.map(f64::to_bits).flat_map(split).collect(),
+                    Vec::new(),
+                )
             }
             (FieldKind::Vector(_), Values::Vectors(vectors)) => Draft::Vectors(vectors),
             _ => Draft::Missing,
@@ -277,7 +358,7 @@ impl Draft {
             Draft::Tags(tags, key) => {
                 tags.iter().map(|tag| 5 + tag.len() / 16).sum::<usize>() + key.len() / 4
             }
-            Draft::Cells(cells) => cells.len(),
+            Draft::Cells(cells, text) => cells.len() + text.len() / 16,
             Draft::Vectors(vectors) => vectors.iter().map(|vector| 1 + vector.len() / 4).sum(),
         };
         2 + steps as u64
@@ -298,7 +379,7 @@ impl Drafts {
         &self,
         document: &Document,
         lexicon: &Lexicon,
-        is_same_vector: impl Fn(FieldId, VectorId, &[f32]) -> bool,
+        is_same_vector: impl Fn(FieldId, VectorId, &[f64]) -> bool,
     ) -> bool {
         let is_same = |(draft, field): (&Draft, FieldId)| match draft {
             Draft::Missing => document.lacks(field),
@@ -322,7 +403,10 @@ impl Drafts {
                         tags.binary_search_by(|tag| tag[..].cmp(text)).is_ok()
                     })
             }
-            Draft::Cells(cells) => document.cells(field) == cells,
+            Draft::Cells(cells, text) => {
+                document.cells(field).as_chunks::<2>().0.as_flattened() == cells
+                    && document.numeral(field) == text
+            }
             Draft::Vectors(vectors) => {
                 let old = document.vectors(field);
                 old.len() == vectors.len()
@@ -335,13 +419,34 @@ impl Drafts {
             && self.fields.iter().zip(0..=FieldId::MAX).all(is_same)
     }
 
-    /// Interns its terms. `store_vector` gets each vector with its position in the field.
+    /// Prepares [`Drafts::build`]. Returns about the most memory that this takes, if all its terms are new.
+    pub(super) fn sort(&mut self) -> usize {
+        let bytes = |draft: &mut Draft| match draft {
+            Draft::Text(tokens, _) => {
+                tokens.sorted = tokens.sort();
+                let words = match tokens.sorted.len() {
+                    few @ ..1000 => few,
+                    _ => tokens.runs().count(),
+                };
+                TOKEN_BYTES * tokens.sorted.len() + 2 * (TERM_BYTES * words + tokens.bytes.len())
+            }
+            Draft::Tags(tags, key) => {
+                key.len() + tags.iter().map(|it| TERM_BYTES + it.len()).sum::<usize>()
+            }
+            Draft::Cells(cells, _) => TOKEN_BYTES * cells.len(),
+            Draft::Vectors(vectors) => vectors.iter().map(|it| size_of_val(&it[..])).sum(),
+            Draft::Missing => 0,
+        };
+        self.fields.iter_mut().map(bytes).sum::<usize>() + self.payload.len()
+    }
+
+    /// Interns its terms, after [`Drafts::sort`]. `store_vector` gets each vector with its position in the field.
     pub(super) fn build(
         &self,
         key: Arc<[u8]>,
         schema: &Schema,
         lexicon: &mut Lexicon,
-        mut store_vector: impl FnMut(FieldId, usize, &[f32]) -> u32,
+        mut store_vector: impl FnMut(FieldId, usize, &[f64]) -> u32,
     ) -> Document {
         let mut cells = vec![self.fields.len() as u32 + 1; self.fields.len() + 1];
         let mut sort_texts = Vec::new();
@@ -375,7 +480,10 @@ impl Drafts {
                     terms.sort_unstable();
                     cells.extend(terms);
                 }
-                (Draft::Cells(own), _) => cells.extend(own),
+                (Draft::Cells(own, text), _) => {
+                    cells.extend(own);
+                    cells.extend((!text.is_empty()).then(|| keep(&[text, &[0][..]].concat())[0]));
+                }
                 (Draft::Vectors(vectors), _) => {
                     let vectors = vectors.iter().enumerate();
                     cells.extend(vectors.map(|(at, vector)| store_vector(id, at, vector)));
@@ -393,6 +501,30 @@ impl Drafts {
             cells: cells.into(),
             sort_texts: sort_texts.into(),
             payload_bytes: self.payload.len() as u32,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::Rng;
+
+    use super::*;
+
+    #[test]
+    fn tokens_are_sorted_like_their_bytes() {
+        let mut rng = Rng::new(1);
+        for (shared, longest) in [(0, 4), (0, 14), (6, 9), (70, 9)] {
+            let mut tokens = Tokens::default();
+            for _ in 0..2000 {
+                tokens.bytes.extend(b"x".repeat(shared));
+                (tokens.bytes).extend((0..rng.index(longest)).map(|_| *rng.pick(b"aaa\0\xff")));
+                tokens.token_ends.push(tokens.bytes.len() as u32);
+            }
+            let mut sorted = tokens.sort();
+            assert!(sorted.is_sorted_by_key(|position| tokens.get(*position)));
+            sorted.sort_unstable();
+            assert!(sorted.into_iter().eq(0..2000));
         }
     }
 }

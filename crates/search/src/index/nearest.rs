@@ -1,6 +1,7 @@
-//! KNN: the nearest of the documents that match a filter.
+//! KNN and `VECTOR_RANGE`: the nearest of the documents that match a filter.
 
 use roaring::RoaringBitmap;
+use vectors::VectorId;
 
 use super::plan::Target;
 use super::rank::{Best, Rank, SortKey};
@@ -32,35 +33,74 @@ impl Store {
         }
         let best = match self.walk(knn, target, matches, work)? {
             Some(best) if best.len() == knn.count => best,
-            _ => self.scan(knn, target, matches.iter(), work)?,
+            _ => self.scan(knn, target, matches, work)?,
         };
         Ok(best.into_sorted().into_iter().map(|(_, id)| id).collect())
     }
 
-    fn rank_by_distance(&self, id: DocumentId, distance: f32) -> Rank<'_> {
+    fn rank_by_distance(&self, id: DocumentId, distance: f64) -> Rank<'_> {
         let key = &self.documents[id].key;
         Rank::new(SortKey::number(Some(distance)), Order::Any, key)
+    }
+
+    /// Those of the documents that have a vector within the radius.
+    pub(super) fn within_radius(
+        &self,
+        target: &Target<'_>,
+        radius: f64,
+        candidates: &RoaringBitmap,
+        work: &mut Work,
+    ) -> Result<RoaringBitmap, Error> {
+        let (radius, mut found) = (target.rounded(radius), Vec::new());
+        self.each_distance(target, candidates, work, |id, distance, _| {
+            found.extend((distance <= radius).then_some(id));
+            Ok(())
+        })?;
+        Ok(self.bitmap(found))
     }
 
     fn scan(
         &self,
         knn: &Knn,
         target: &Target<'_>,
-        mut ids: impl Iterator<Item = DocumentId>,
+        matches: &RoaringBitmap,
         work: &mut Work,
     ) -> Result<Best<'_>, Error> {
-        let mut best = Best::new(knn.count);
-        let mut batch = Vec::new();
+        let (mut best, mut farthest) = (Best::new(knn.count), f64::INFINITY);
+        self.each_distance(target, matches, work, |id, distance, work| {
+            if distance <= farthest {
+                best.offer(self.rank_by_distance(id, distance), id, work)?;
+                farthest = best.last_number().unwrap_or(farthest);
+            }
+            Ok(())
+        })?;
+        Ok(best)
+    }
+
+    /// Visits each of the documents that has vectors, with the least of their distances.
+    fn each_distance(
+        &self,
+        target: &Target<'_>,
+        ids: &RoaringBitmap,
+        work: &mut Work,
+        mut visit: impl FnMut(DocumentId, f64, &mut Work) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (mut ids, mut batch) = (ids.iter(), Vec::new());
         loop {
+            batch.clear();
             let next = ids.by_ref().take(BATCH);
             batch.extend(next.map(|id| (id, self.documents[id].vectors(target.field))));
             if batch.is_empty() {
-                return Ok(best);
+                return Ok(());
             }
-            work.spend(batch.len() as u64)?;
-            for (id, vectors) in batch.drain(..) {
-                if let Some(distance) = target.least(vectors, work)? {
-                    best.offer(self.rank_by_distance(id, distance), id, work)?;
+            let count: usize = batch.iter().map(|(_, own)| own.len()).sum();
+            work.spend(batch.len() as u64 + count as u64 * target.steps)?;
+            let vectors = batch.iter().flat_map(|it| it.1).map(|id| VectorId(*id));
+            let mut distances = target.vectors.distances(&target.probe, vectors);
+            for &(id, own) in &batch {
+                let own = distances.by_ref().take(own.len());
+                if let Some(distance) = own.min_by(f64::total_cmp) {
+                    visit(id, distance, work)?;
                 }
             }
         }
@@ -97,7 +137,7 @@ impl Store {
             ef,
             limit as usize,
             &|id| matches.contains(id),
-            &mut |id, distance| found.push((id, distance)),
+            &mut |id, distance| found.push((id, f64::from(distance))),
         );
         work.spend(spent.map_or(limit, |spent| spent as u64) * steps)?;
         if spent.is_none() {
@@ -108,9 +148,9 @@ impl Store {
         found.dedup_by_key(|(id, _)| *id);
         let mut best = Best::new(knn.count);
         for (id, distance) in found {
-            // The walk may have missed the nearest of a document's vectors.
+            // The walk may have missed the nearest of a document's vectors, and rounds the distances of doubles.
             let distance = match self.documents[id].vectors(target.field) {
-                [_] => distance,
+                [_] if !target.vectors.has_doubles() => distance,
                 several => target.least(several, work)?.unwrap_or(distance),
             };
             best.offer(self.rank_by_distance(id, distance), id, work)?;

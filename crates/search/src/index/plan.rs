@@ -9,9 +9,11 @@ use vectors::{Probe, VectorId, Vectors};
 
 use super::document::Document;
 use super::lexicon::Dictionary;
-use super::store::Store;
+use super::proximity::Places;
+use super::store::{SEEK_STEPS, Store};
 use super::terms::{CHECK_STEPS, Terms};
-use super::{geo, ordered, proximity};
+use super::{geo, ordered};
+use crate::expression::MATCHED_TERMS_MAX;
 use crate::query::{Node, Proximity, VectorProbe, Word};
 use crate::schema::{FieldId, FieldKind};
 use crate::{Error, Work};
@@ -48,8 +50,8 @@ pub(super) struct Target<'a> {
 }
 
 /// The steps of a distance between vectors.
-pub(super) fn distance_steps(dimensions: usize) -> u64 {
-    2 + dimensions as u64 / 32
+pub(super) fn distance_steps(vectors: &Vectors) -> u64 {
+    2 + vectors.vector_bytes() as u64 / 128
 }
 
 impl<'a> Target<'a> {
@@ -67,15 +69,15 @@ impl<'a> Target<'a> {
             vectors,
             probe: vectors.probe(&probe.vector),
             yields: probe.yields,
-            steps: distance_steps(probe.vector.len()),
+            steps: distance_steps(vectors),
         }))
     }
 
     /// The least distance to some of its vectors.
-    pub(super) fn least(&self, ids: &[u32], work: &mut Work) -> Result<Option<f32>, Error> {
+    pub(super) fn least(&self, ids: &[u32], work: &mut Work) -> Result<Option<f64>, Error> {
         work.spend(ids.len() as u64 * self.steps)?;
         let distance = |id: &u32| self.vectors.distance(&self.probe, VectorId(*id));
-        Ok(ids.iter().map(distance).min_by(f32::total_cmp))
+        Ok(ids.iter().map(distance).min_by(f64::total_cmp))
     }
 
     /// The distance of a document, unless it is beyond the radius.
@@ -84,11 +86,18 @@ impl<'a> Target<'a> {
         radius: f64,
         document: &Document,
         work: &mut Work,
-    ) -> Result<Option<f32>, Error> {
+    ) -> Result<Option<f64>, Error> {
         work.spend(CHECK_STEPS)?;
         let least = self.least(document.vectors(self.field), work)?;
-        // A radius that is the text of a reported distance includes that document.
-        Ok(least.filter(|distance| *distance <= radius as f32))
+        Ok(least.filter(|distance| *distance <= self.rounded(radius)))
+    }
+
+    /// A radius with the precision of the distances, so that the text of a reported distance includes that document.
+    pub(super) fn rounded(&self, radius: f64) -> f64 {
+        match self.vectors.has_doubles() {
+            true => radius,
+            false => f64::from(radius as f32),
+        }
     }
 }
 
@@ -202,6 +211,57 @@ impl<'a> Plan<'a> {
         leaves
     }
 
+    /// The fields of its first clause without children, which a check of a document reads first.
+    pub(super) fn fields(&self) -> &[FieldId] {
+        match self {
+            Plan::Words(terms) | Plan::Tags(terms) => &terms.fields,
+            Plan::Range(field, _)
+            | Plan::Near(field, ..)
+            | Plan::Missing(field)
+            | Plan::VectorRange(Target { field, .. }, _) => std::slice::from_ref(field),
+            _ => self.children().first().map_or(&[], Plan::fields),
+        }
+    }
+
+    /// Adds the first [terms](super::Hit::terms) of a document, in the order of the query. The plan must match.
+    pub(super) fn add_terms(
+        &self,
+        store: &Store,
+        document: &Document,
+        found: &mut Vec<Vec<u8>>,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        for child in self.children() {
+            if found.len() < MATCHED_TERMS_MAX && child.matches(document, work)? {
+                child.add_terms(store, document, found, work)?;
+            }
+        }
+        let (Plan::Words(terms) | Plan::Tags(terms)) = self else {
+            return Ok(());
+        };
+        let mut texts = Vec::new();
+        for field in &terms.fields {
+            terms.visit(document.terms(*field), work, |id, _| {
+                texts.push(&store.lexicon.term(id).text);
+            })?;
+        }
+        work.spend(SEEK_STEPS * texts.len() as u64)?;
+        texts.sort_unstable();
+        let mark: &[u8] = match terms.dictionary {
+            Dictionary::Stems => b"+",
+            Dictionary::Sounds => b"<",
+            Dictionary::Words | Dictionary::Tags(_) => b"",
+        };
+        for text in texts {
+            let term = [mark, text].concat();
+            work.spend((found.len() + term.len()) as u64)?;
+            if found.len() < MATCHED_TERMS_MAX && !found.contains(&term) {
+                found.push(term);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn matches(&self, document: &Document, work: &mut Work) -> Result<bool, Error> {
         work.spend(1)?;
         Ok(match self {
@@ -229,7 +289,8 @@ impl<'a> Plan<'a> {
                         return Ok(false);
                     }
                 }
-                proximity.map_or(Ok(true), |it| proximity::holds(it, plans, document, work))?
+                let are_close = |it| Places::default().are_close(it, plans, document, work);
+                proximity.map_or(Ok(true), are_close)?
             }
             Plan::Or(plans) => {
                 for plan in plans {

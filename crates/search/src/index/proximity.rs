@@ -8,105 +8,127 @@ use crate::query::Proximity;
 use crate::{Error, Work};
 
 /// See [`Occurrences::place`](super::document::Occurrences::place).
-type Place = u64;
+type Place = u32;
 
-/// Where the words of a clause that matches stand, in ascending order. Optional and negated words have no place.
-fn places(plan: &Plan<'_>, document: &Document, work: &mut Work) -> Result<Vec<Place>, Error> {
-    let mut found = Vec::new();
-    collect(plan, document, &mut found, work)?;
-    found.sort_unstable();
-    found.dedup();
-    Ok(found)
+/// The memory of a place, with spare capacity.
+const PLACE_BYTES: usize = 2 * size_of::<Place>();
+
+/// The places of the words of several clauses in one document. Its memory is reused for the next document.
+#[derive(Default)]
+pub(super) struct Places {
+    /// The places of each clause, in ascending order. Optional and negated words have no place.
+    all: Vec<Place>,
+    /// Where those of each clause end, if it has any.
+    ends: Vec<usize>,
 }
 
-fn collect(
-    plan: &Plan<'_>,
-    document: &Document,
-    found: &mut Vec<Place>,
-    work: &mut Work,
-) -> Result<(), Error> {
-    work.spend(2)?;
-    match plan {
-        Plan::Words(terms) => {
-            for field in &terms.fields {
-                let (field, mut runs) = (document.terms(*field), Vec::new());
-                terms.visit(field, work, |_, run| runs.push(run))?;
-                for run in runs {
-                    work.holding(size_of_val(&found[..]), |it| {
-                        it.spend(4 + 2 * run.len() as u64)
+impl Places {
+    /// The clauses must match.
+    fn read(
+        &mut self,
+        plans: &[Plan<'_>],
+        document: &Document,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        self.all.clear();
+        self.ends.clear();
+        for plan in plans {
+            let start = self.all.len();
+            self.collect(plan, document, work)?;
+            if !self.all[start..].is_sorted_by(|one, other| one < other) {
+                let mut own = self.all.split_off(start);
+                own.sort_unstable();
+                own.dedup();
+                self.all.extend(own);
+            }
+            if self.all.len() > start {
+                self.ends.push(self.all.len());
+            }
+        }
+        Ok(())
+    }
+
+    fn collect(
+        &mut self,
+        plan: &Plan<'_>,
+        document: &Document,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        work.spend(2)?;
+        match plan {
+            Plan::Words(terms) => {
+                for field in &terms.fields {
+                    let (field, before) = (document.terms(*field), self.all.len());
+                    terms.visit(field, work, |_, run| {
+                        self.all.extend(run.iter().map(|at| field.place(*at)));
                     })?;
-                    found.extend(run.iter().map(|at| Place::from(field.place(*at))));
+                    let added = (self.all.len() - before) as u64;
+                    work.holding(before * PLACE_BYTES, |it| it.spend(2 * added))?;
+                }
+            }
+            Plan::Optional(_) => {}
+            _ => {
+                for child in plan.children() {
+                    let needs_check =
+                        matches!(plan, Plan::Or(_)) && !matches!(child, Plan::Words(_));
+                    let held_bytes = self.all.len() * PLACE_BYTES;
+                    if !needs_check || work.holding(held_bytes, |it| child.matches(document, it))? {
+                        self.collect(child, document, work)?;
+                    }
                 }
             }
         }
-        Plan::Optional(_) => {}
-        _ => {
-            for child in plan.children() {
-                let needs_check = matches!(plan, Plan::Or(_)) && !matches!(child, Plan::Words(_));
-                let held_bytes = size_of_val(&found[..]);
-                if !needs_check || work.holding(held_bytes, |it| child.matches(document, it))? {
-                    collect(child, document, found, work)?;
+        Ok(())
+    }
+
+    /// The places of each clause that has any.
+    fn lists(&self) -> impl Iterator<Item = &[Place]> {
+        let mut start = 0;
+        (self.ends.iter()).map(move |end| &self.all[std::mem::replace(&mut start, *end)..*end])
+    }
+
+    /// Whether clauses that all match have their words close enough.
+    pub(super) fn are_close(
+        &mut self,
+        proximity: Proximity,
+        plans: &[Plan<'_>],
+        document: &Document,
+        work: &mut Work,
+    ) -> Result<bool, Error> {
+        self.read(plans, document, work)?;
+        let count = self.ends.len();
+        if count < 2 {
+            return Ok(true);
+        }
+        let width = count as u64 + u64::from(proximity.slop.unwrap_or(u32::MAX));
+        let is_near = |start: &Place, later: &Place| u64::from(later - start) < width;
+        if proximity.is_in_order {
+            for start in &self.all[..self.ends[0]] {
+                work.spend(2 * count as u64)?;
+                let last = self.lists().skip(1).try_fold(start, |before, list| {
+                    list.get(list.partition_point(|place| place <= before))
+                });
+                if last.is_some_and(|last| is_near(start, last)) {
+                    return Ok(true);
                 }
             }
+            return Ok(false);
         }
-    }
-    Ok(())
-}
-
-/// The places of each of these matching clauses that has any.
-fn lists(
-    plans: &[Plan<'_>],
-    document: &Document,
-    work: &mut Work,
-) -> Result<Vec<Vec<Place>>, Error> {
-    let (mut lists, mut bytes) = (Vec::new(), 0);
-    for plan in plans {
-        let list = work.holding(bytes, |it| places(plan, document, it))?;
-        bytes += list.capacity() * size_of::<Place>();
-        lists.extend(Some(list).filter(|it| !it.is_empty()));
-    }
-    Ok(lists)
-}
-
-/// Whether clauses that all match have their words close enough.
-pub(super) fn holds(
-    proximity: Proximity,
-    plans: &[Plan<'_>],
-    document: &Document,
-    work: &mut Work,
-) -> Result<bool, Error> {
-    let lists = lists(plans, document, work)?;
-    let count = lists.len();
-    if count < 2 {
-        return Ok(true);
-    }
-    let width = count as u64 + u64::from(proximity.slop.unwrap_or(u32::MAX));
-    if proximity.is_in_order {
-        for start in &lists[0] {
+        let mut windows = Vec::with_capacity(count);
+        for start in &self.all {
             work.spend(2 * count as u64)?;
-            let last = lists[1..].iter().try_fold(start, |before, list| {
-                list.get(list.partition_point(|place| place <= before))
+            let each = self.lists().map(|list| {
+                let rest = &list[list.partition_point(|place| place < start)..];
+                &rest[..rest.partition_point(|place| is_near(start, place))]
             });
-            if last.is_some_and(|last| *last < start + width) {
+            windows.clear();
+            windows.extend(each.take_while(|it| !it.is_empty()));
+            if windows.len() == count && have_own_places(&windows, work)? {
                 return Ok(true);
             }
         }
-        return Ok(false);
+        Ok(false)
     }
-    for start in lists.iter().flatten() {
-        work.spend(2 * count as u64)?;
-        let end = start + width;
-        let windows = lists.iter().map(|list| {
-            let rest = &list[list.partition_point(|place| place < start)..];
-            Some(&rest[..rest.partition_point(|place| *place < end)]).filter(|it| !it.is_empty())
-        });
-        if let Some(windows) = windows.collect::<Option<Vec<_>>>()
-            && have_own_places(&windows, work)?
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Whether each clause can have a place of its own. This is a bipartite matching, which grows along shortest augmenting paths.
@@ -151,13 +173,15 @@ pub(super) fn squared_gaps(
     for child in plan.children() {
         sum += squared_gaps(child, document, work)?;
     }
-    for pair in lists(plan.children(), document, work)?.windows(2) {
-        work.spend(2 * pair[0].len() as u64)?;
-        let gaps = pair[0].iter().flat_map(|one| {
-            let at = pair[1].partition_point(|other| other < one);
-            (pair[1][at.saturating_sub(1)..].iter().take(2)).map(move |other| other.abs_diff(*one))
+    let mut places = Places::default();
+    places.read(plan.children(), document, work)?;
+    for (ones, others) in places.lists().zip(places.lists().skip(1)) {
+        work.spend(2 * ones.len() as u64)?;
+        let gaps = ones.iter().flat_map(|one| {
+            let at = others.partition_point(|other| other < one);
+            (others[at.saturating_sub(1)..].iter().take(2)).map(move |other| other.abs_diff(*one))
         });
-        sum += gaps.min().map_or(0.0, |gap| (gap * gap) as f64);
+        sum += gaps.min().map_or(0.0, |gap| u64::from(gap).pow(2) as f64);
     }
     Ok(sum)
 }

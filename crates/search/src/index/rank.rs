@@ -10,20 +10,22 @@ use crate::{Error, Value, Work};
 /// What documents are sorted by before their keys.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum SortKey<'a> {
-    /// It is [`ordered`].
-    Number(u64),
+    /// It is [`ordered`], with its [rounding error](Hit::sort_error).
+    Number(u64, i32),
     Text(Cow<'a, [u8]>),
     Missing,
 }
 
 impl SortKey<'_> {
     pub(super) fn number(number: Option<impl Into<f64>>) -> Self {
-        number.map_or(SortKey::Missing, |it| SortKey::Number(ordered(it.into())))
+        number.map_or(SortKey::Missing, |it| {
+            SortKey::Number(ordered(it.into()), 0)
+        })
     }
 
     pub(super) fn into_value(self) -> Value {
         match self {
-            SortKey::Number(bits) => Value::Number(unordered(bits)),
+            SortKey::Number(bits, _) => Value::Number(unordered(bits)),
             SortKey::Text(text) => Value::Text(text.into_owned()),
             SortKey::Missing => Value::Null,
         }
@@ -63,7 +65,9 @@ impl<'a> Rank<'a> {
             (Order::Distance(at, _), _) => {
                 SortKey::number(hit.distances.get(at).copied().flatten())
             }
-            (Order::Field(..), Value::Number(number)) => SortKey::number(Some(*number)),
+            (Order::Field(..), Value::Number(number)) => {
+                SortKey::Number(ordered(*number), hit.sort_error)
+            }
             (Order::Field(..), Value::Text(text)) => SortKey::Text(text.into()),
             (Order::Field(..) | Order::Any, _) => SortKey::Missing,
         };
@@ -118,6 +122,19 @@ impl<'a> Best<'a> {
 
     pub(super) fn len(&self) -> usize {
         self.heap.len()
+    }
+
+    /// For [`Order::Relevance`]: a document with a lower score cannot be among them.
+    pub(super) fn least_score(&self) -> f64 {
+        self.last_number().unwrap_or(f64::NEG_INFINITY)
+    }
+
+    /// The number that the last one is sorted by, once it has as many as it wants.
+    pub(super) fn last_number(&self) -> Option<f64> {
+        match self.heap.peek()?.0.by {
+            SortKey::Number(bits, _) if self.heap.len() == self.count => Some(unordered(bits)),
+            _ => None,
+        }
     }
 
     /// Also spends the steps that [`Best::into_sorted`] takes for it.

@@ -1,21 +1,31 @@
 //! One selection on one index: its hits, and the standing of a changed document against a merged result.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 use roaring::RoaringBitmap;
 
+use super::batch::Batch;
 use super::document::{self, Document};
+use super::packed::Cells;
 use super::plan::{Plan, Target};
+use super::preload::Wanted;
 use super::rank::{Best, Rank, SortKey};
 use super::scoring::Scoring;
 use super::store::{Change, SEEK_STEPS, Store};
 use super::terms::CHECK_STEPS;
-use super::{Cutoff, DocumentId, Found, Hit, Order, ReadText, Selection, Statistics};
+use super::{
+    Cutoff, DocumentId, Hit, Order, RETIRED_BYTES_MAX, ReadText, Selection, Statistics, unordered,
+};
+use crate::content::{Fields, Projection};
 use crate::schema::{FieldId, FieldKind};
+use crate::value::rounding_error;
 use crate::{Error, Value, Work};
 
 /// The steps of a [`ReadText`].
 const READ_STEPS: u64 = 100;
+/// The steps to make a hit.
+const HIT_STEPS: u64 = 10;
 /// The steps of one entry in a walk of keys or numbers.
 const ENTRY_STEPS: u64 = 2;
 
@@ -27,6 +37,13 @@ enum Standing {
     Counted,
     /// It may be among the wanted hits.
     Wanted,
+}
+
+/// A remembered change, as a search at some time sees it.
+pub(super) struct Past<'c> {
+    pub(super) change: Change,
+    /// The document whose numbers it has replaced in place, with the former ones.
+    pub(super) amended: Option<(DocumentId, &'c [(FieldId, u64)])>,
 }
 
 pub(super) struct Run<'a> {
@@ -46,6 +63,7 @@ impl<'a> Run<'a> {
     pub(super) fn new(
         store: &'a Store,
         selection: Selection<'a>,
+        plan: Plan<'a>,
         statistics: &'a Statistics,
         work: &mut Work,
     ) -> Result<Run<'a>, Error> {
@@ -58,26 +76,82 @@ impl<'a> Run<'a> {
             selection,
             order: selection.resolved_order(),
             knn: knn.transpose()?.flatten(),
-            plan: Plan::new(store, &query.root, work)?,
+            plan,
             scoring: Scoring::new(store, query, statistics),
         })
     }
 
-    pub(super) fn search(
+    /// See [`Index::visit_hits`](super::Index::visit_hits).
+    pub(super) fn visit_hits<E: From<Error>>(
         &self,
         expired: &RoaringBitmap,
+        projection: Option<&Projection>,
         read_text: &mut ReadText<'_>,
         work: &mut Work,
-    ) -> Result<Found, Error> {
+        mut visit: impl FnMut(Hit, &mut Work) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        let (yielding, documents) = (self.yielding(), &self.store.documents);
+        let (total, ranked) = self.ranked(expired, &yielding, read_text, work)?;
+        work.spend(HIT_STEPS * ranked.len() as u64)?;
+        let sortable = projection.and_then(|it| Some((&it.named, it.sortable.as_deref()?)));
+        let wanted = Wanted {
+            fields: sortable.map_or(&[], |it| it.1),
+            has_key: true,
+        };
+        for (rank, id) in wanted.ahead(ranked.into_iter(), |it| &documents[it.1]) {
+            let mut hit = self.hit(rank, id, &yielding, work)?;
+            if let Some((names, fields)) = sortable {
+                hit.fields = self.sortable_fields(&documents[id], names, fields, work)?;
+            }
+            visit(hit, work)?;
+        }
+        Ok(total)
+    }
+
+    /// See [`Index::visit_rows`](super::Index::visit_rows).
+    pub(super) fn visit_rows<E: From<Error>>(
+        &self,
+        expired: &RoaringBitmap,
+        fields: &[FieldId],
+        work: &mut Work,
+        mut visit: impl FnMut(&[u8], &mut Cells, &mut Work) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        let (total, ranked) = self.ranked(expired, &[], &mut |_, _, _| Ok(None), work)?;
+        work.spend(HIT_STEPS * ranked.len() as u64)?;
+        let wanted = Wanted {
+            fields,
+            has_key: true,
+        };
+        let mut cells = Cells::new();
+        for (_, document) in self.store.read_ahead(ranked.iter().map(|it| it.1), wanted) {
+            work.spend(document.key.len() as u64 / 16)?;
+            cells.clear();
+            for (field, at) in fields.iter().zip(0..=u16::MAX) {
+                if let Some(value) = self.sortable_value(document, *field, work)? {
+                    cells.push((at, value));
+                }
+            }
+            visit(&document.key, &mut cells, work)?;
+        }
+        Ok(total)
+    }
+
+    /// The number of matches, and the wanted ones.
+    fn ranked(
+        &self,
+        expired: &RoaringBitmap,
+        yielding: &[Yielding<'_>],
+        read_text: &mut ReadText<'_>,
+        work: &mut Work,
+    ) -> Result<(u64, Vec<(Rank<'a>, DocumentId)>), Error> {
         let (store, query) = (self.store, self.selection.query);
         let universe = store.universe(query.keys.as_deref(), work)?;
         let mut matches = store.select(&self.plan, universe, work)?;
         if !matches.is_disjoint(expired) {
             *matches.to_mut() -= expired;
         }
-        let yielding = self.yielding();
         let mut rank =
-            |id, work: &mut Work| self.rank(&store.documents[id], &yielding, read_text, work);
+            |id, work: &mut Work| self.rank(&store.documents[id], yielding, read_text, work);
         let mut ranked = Vec::new();
         let total = if let Some(knn) = &query.knn {
             if let Some(target) = &self.knn {
@@ -90,25 +164,54 @@ impl<'a> Run<'a> {
             if self.selection.count == 0 {
                 // Only the total is wanted.
             } else if let Some(ids) = self.first_by_key(&matches, work)? {
+                ranked.reserve_exact(ids.len());
                 for id in ids {
                     ranked.push((rank(id, work)?, id));
                 }
+            } else if self.order == Order::Relevance {
+                ranked = self.best_by_score(&matches, work)?.into_sorted();
             } else {
-                if self.order == Order::Relevance {
-                    self.scoring.prepare(&self.plan, &matches, work)?;
-                }
                 let first = self.first_by_number(&matches, work)?;
                 let mut best = Best::new(self.selection.count);
-                for id in first.as_ref().unwrap_or(&matches) {
+                let wanted = match &self.order {
+                    Order::Field(field, _) if store.field(*field).is_some() => {
+                        Wanted::fields(std::slice::from_ref(field))
+                    }
+                    order => Wanted {
+                        fields: &[],
+                        has_key: *order == Order::Any,
+                    },
+                };
+                for (id, _) in store.read_ahead(first.as_ref().unwrap_or(&matches), wanted) {
                     best.offer(rank(id, work)?, id, work)?;
                 }
                 ranked = best.into_sorted();
             }
             matches.len()
         };
-        let hits = (ranked.into_iter()).map(|(rank, id)| self.hit(rank, id, &yielding, work));
-        let hits = hits.collect::<Result<_, _>>()?;
-        Ok(Found { total, hits })
+        Ok((total, ranked))
+    }
+
+    fn best_by_score(&self, matches: &RoaringBitmap, work: &mut Work) -> Result<Best<'a>, Error> {
+        self.scoring.prepare(&self.plan, matches, work)?;
+        let mut best = Best::new(self.selection.count);
+        for batch in Batch::all(self.store, matches) {
+            work.spend(SEEK_STEPS + batch.len() as u64)?;
+            let scores = self.scoring.scores(&self.plan, &batch, work)?;
+            let least = best.least_score();
+            let each = scores.into_iter().zip(batch.documents).zip(batch.ids);
+            let candidates = each.filter(|((score, _), _)| *score >= least);
+            // Keys break ties, which are common.
+            let wanted = Wanted {
+                fields: &[],
+                has_key: least > f64::NEG_INFINITY,
+            };
+            for ((score, document), id) in wanted.ahead(candidates, |it| it.0.1) {
+                let rank = Rank::new(SortKey::number(Some(score)), self.order, &document.key);
+                best.offer(rank, id, work)?;
+            }
+        }
+        Ok(best)
     }
 
     fn yielding(&self) -> Vec<Yielding<'_>> {
@@ -235,7 +338,10 @@ impl<'a> Run<'a> {
         };
         let text = match field.kind {
             FieldKind::Numeric => {
-                return Ok((document.numbers(id).next()).map_or(SortKey::Missing, SortKey::Number));
+                let error = rounding_error(document.numeral(id));
+                let error = error.clamp(i32::MIN.into(), i32::MAX.into()) as i32;
+                let key = |bits| SortKey::Number(bits, error);
+                return Ok(document.numbers(id).next().map_or(SortKey::Missing, key));
             }
             FieldKind::Text { .. } if !field.is_sortable => {
                 work.spend(READ_STEPS)?;
@@ -271,6 +377,9 @@ impl<'a> Run<'a> {
             key: document.key.to_vec(),
             ..Hit::default()
         };
+        if let SortKey::Number(_, error) = rank.by {
+            hit.sort_error = error;
+        }
         match (self.order, rank.by.into_value()) {
             (Order::Relevance, Value::Number(score)) => hit.score = score,
             (Order::Field(..), value) => hit.sort_key = value,
@@ -284,16 +393,57 @@ impl<'a> Run<'a> {
             work.spend(document.payload().len() as u64)?;
             hit.payload = document.payload().to_vec();
         }
-        work.spend(10 + (hit.key.len() + hit.sort_key.memory_bytes()) as u64 / 16)?;
+        if self.selection.query.yields_terms {
+            (self.plan).add_terms(self.store, document, &mut hit.terms, work)?;
+        }
+        work.spend((hit.key.len() + hit.sort_key.memory_bytes()) as u64 / 16)?;
         Ok(hit)
+    }
+
+    /// The sort keys that a document has for these `SORTABLE` fields, under the second of each pair of names.
+    fn sortable_fields(
+        &self,
+        document: &Document,
+        names: &[(Vec<u8>, Vec<u8>)],
+        fields: &[FieldId],
+        work: &mut Work,
+    ) -> Result<Fields, Error> {
+        let mut found = Vec::with_capacity(fields.len());
+        for ((_, name), id) in names.iter().zip(fields) {
+            work.spend(name.len() as u64 / 16)?;
+            let value = self.sortable_value(document, *id, work)?;
+            found.extend(value.map(|it| (name.clone(), it)));
+        }
+        Ok(found)
+    }
+
+    fn sortable_value(
+        &self,
+        document: &Document,
+        id: FieldId,
+        work: &mut Work,
+    ) -> Result<Option<Value>, Error> {
+        let value = match self.store.field(id).map(|it| &it.kind) {
+            _ if document.lacks(id) => None,
+            Some(FieldKind::Numeric) => {
+                (document.numbers(id).next()).map(|it| match document.numeral(id) {
+                    [] => Value::Number(unordered(it)),
+                    text => Value::Numeral(unordered(it), text.into()),
+                })
+            }
+            _ => (document.sort_text(id, &self.store.lexicon)).map(|it| Value::Text(it.to_vec())),
+        };
+        work.spend(CHECK_STEPS + value.as_ref().map_or(0, Value::memory_bytes) as u64 / 16)?;
+        Ok(value)
     }
 
     /// False if each change leaves its document outside the result, or counted and behind the wanted hits.
     ///
     /// The set of the documents that count, and the wanted ones among them, are then the same after each of these changes.
-    pub(super) fn is_affected(
+    /// The latest change comes first.
+    pub(super) fn is_affected<'c>(
         &self,
-        changes: impl Iterator<Item = Change>,
+        changes: impl Iterator<Item = Past<'c>>,
         cutoff: &Cutoff,
         work: &mut Work,
     ) -> Result<bool, Error> {
@@ -302,21 +452,41 @@ impl<'a> Run<'a> {
         let mut keys: Option<Vec<&[u8]>> = keys.map(|keys| keys.iter().map(|it| &it[..]).collect());
         keys.iter_mut().for_each(|keys| keys.sort_unstable());
         let yielding = self.yielding();
-        let mut standing = |id: Option<DocumentId>| {
-            work.spend(CHECK_STEPS)?;
-            let is_named = |document: &&Document| {
-                (keys.as_ref()).is_none_or(|keys| keys.binary_search(&&*document.key).is_ok())
+        // Copies of the amended documents, with the numbers that they had at the current change.
+        let (mut earlier, mut copied_bytes) = (BTreeMap::new(), 0);
+        let standing =
+            |id: Option<DocumentId>, earlier: &BTreeMap<_, Document>, work: &mut Work| {
+                work.spend(CHECK_STEPS)?;
+                let is_named = |document: &&Document| {
+                    (keys.as_ref()).is_none_or(|keys| keys.binary_search(&&*document.key).is_ok())
+                };
+                let document = id.map(|id| earlier.get(&id).unwrap_or(&self.store.documents[id]));
+                match document.filter(is_named) {
+                    Some(document) => self.standing(document, cutoff, &yielding, work),
+                    None => Ok(Standing::Outside),
+                }
             };
-            match id.map(|id| &self.store.documents[id]).filter(is_named) {
-                Some(document) => self.standing(document, cutoff, &yielding, work),
-                None => Ok(Standing::Outside),
+        for Past { change, amended } in changes {
+            let differs = change.new != change.old || amended.is_some();
+            let after = differs
+                .then(|| standing(change.new, &earlier, work))
+                .transpose()?;
+            if let Some((id, numbers)) = amended {
+                let document = &self.store.documents[id];
+                if !earlier.contains_key(&id) {
+                    copied_bytes += document.memory_bytes();
+                    if copied_bytes > RETIRED_BYTES_MAX {
+                        return Ok(true);
+                    }
+                    work.spend(document.memory_bytes() as u64 / 64)?;
+                }
+                let copy = earlier.entry(id).or_insert_with(|| document.clone());
+                for (field, number) in numbers {
+                    copy.replace_number(*field, *number);
+                }
             }
-        };
-        for change in changes {
-            let before = standing(change.old)?;
-            if before == Standing::Wanted
-                || change.new != change.old && standing(change.new)? != before
-            {
+            let before = standing(change.old, &earlier, work)?;
+            if before == Standing::Wanted || after.is_some_and(|it| it != before) {
                 return Ok(true);
             }
         }
@@ -366,7 +536,7 @@ fn distance(
     document: &Document,
     yielding: &[Yielding<'_>],
     work: &mut Work,
-) -> Result<Option<f32>, Error> {
+) -> Result<Option<f64>, Error> {
     work.spend(1 + yielding.len() as u64 / 4)?;
     for (target, radius) in (yielding.iter()).filter(|(target, _)| target.yields == Some(name)) {
         if let Some(distance) = target.within(*radius, document, work)? {

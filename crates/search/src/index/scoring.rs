@@ -1,13 +1,18 @@
 //! The score of a document, and the statistics that it needs.
 //!
-//! Words that are not negated add to a score. With [Redis's earlier scorers](Scorer::counts_filters), so do tags, ranges and `*`. Floats are summed in the order of the query, of sorted terms and of fields,
+//! Words that are not negated add to a score. With [Redis's earlier scorers](Scorer::counts_filters), so do tags, ranges and `*`.
+//! If a `$weight` covers a clause without text, all clauses do. Floats are summed in the order of the query, of sorted terms and of fields,
 //! which is the same in every index.
+//!
+//! Each clause is scored for a whole [`Batch`]. It takes frequencies from the postings if that is cheaper than reading each document.
 
 use roaring::RoaringBitmap;
 
-use super::document::Document;
+use super::batch::{Batch, STEP_ENTRIES, Tally};
+use super::document::{self, Document};
 use super::lexicon::{Dictionary, Term, TermId};
 use super::plan::Plan;
+use super::preload::Wanted;
 use super::store::{SEEK_STEPS, Store};
 use super::terms::{CHECK_STEPS, Terms};
 use super::{Statistics, proximity};
@@ -33,15 +38,49 @@ impl Scorer {
     }
 }
 
+/// The clauses that add to the scores of a query.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Counted {
+    Words,
+    /// See [`Scorer::counts_filters`].
+    Filters,
+    /// Any other clause counts as `*` does, too.
+    All,
+}
+
+impl Counted {
+    fn of(query: &Query) -> Counted {
+        match query.scorer.counts_filters() {
+            _ if weighs_filter(&query.root, false) => Counted::All,
+            true => Counted::Filters,
+            false => Counted::Words,
+        }
+    }
+}
+
+/// Whether a `$weight` covers a clause without text.
+fn weighs_filter(node: &Node, is_weighted: bool) -> bool {
+    match node {
+        Node::Word(..) | Node::Nothing => false,
+        Node::And(nodes, _) | Node::Or(nodes) => {
+            nodes.iter().any(|it| weighs_filter(it, is_weighted))
+        }
+        Node::Optional(node) => weighs_filter(node, is_weighted),
+        Node::Weighted(_, node) => weighs_filter(node, true),
+        _ => is_weighted,
+    }
+}
+
 impl Basis {
     pub(super) fn of(query: &Query) -> Basis {
-        let counts_filters = query.scorer.counts_filters();
+        let counted = Counted::of(query);
+        let counts_filters = counted >= Counted::Filters;
         match (query.scorer, &query.root) {
             (Scorer::Hamming, _) if query.payload.is_empty() => Basis::Nothing,
             (Scorer::Hamming, _) => Basis::Payload,
             (Scorer::DocScore, _) => Basis::DocumentScore,
             (_, Node::All) if !counts_filters || query.knn.is_some() => Basis::DocumentScore,
-            (_, root) if has_terms(root, counts_filters) => Basis::Terms,
+            (_, root) if counted == Counted::All || has_terms(root, counts_filters) => Basis::Terms,
             _ => Basis::Nothing,
         }
     }
@@ -59,11 +98,20 @@ fn has_terms(node: &Node, counts_filters: bool) -> bool {
     }
 }
 
+/// Whether a clause is a word or a union of words. Its sum is 0 for a document that it does not match.
+fn has_only_words(plan: &Plan<'_>, work: &mut Work) -> Result<bool, Error> {
+    work.spend(1)?;
+    let Plan::Or(plans) = plan else {
+        return Ok(matches!(plan, Plan::Words(_)));
+    };
+    (plans.iter()).try_fold(true, |all, plan| Ok(all && has_only_words(plan, work)?))
+}
+
 /// The clauses whose terms add to a score.
-fn scored<'p, 'a>(plan: &'p Plan<'a>, scorer: Scorer) -> impl Iterator<Item = &'p Terms<'a>> {
+fn scored<'p, 'a>(plan: &'p Plan<'a>, counted: Counted) -> impl Iterator<Item = &'p Terms<'a>> {
     (plan.leaves().into_iter()).filter_map(move |leaf| match leaf {
         Plan::Words(terms) => Some(terms),
-        Plan::Tags(terms) if scorer.counts_filters() => Some(terms),
+        Plan::Tags(terms) if counted >= Counted::Filters => Some(terms),
         _ => None,
     })
 }
@@ -80,7 +128,7 @@ fn name(term: &Term) -> Vec<u8> {
 pub(super) fn statistics(
     store: &Store,
     plan: &Plan<'_>,
-    scorer: Scorer,
+    query: &Query,
     work: &mut Work,
 ) -> Result<Statistics, Error> {
     let mut statistics = Statistics {
@@ -88,7 +136,7 @@ pub(super) fn statistics(
         tokens: store.columns.iter().map(|column| column.tokens).collect(),
         ..Statistics::default()
     };
-    for terms in scored(plan, scorer) {
+    for terms in scored(plan, Counted::of(query)) {
         for id in terms.expand(u64::MAX, work)?.unwrap_or_default() {
             let term = store.lexicon.term(*id);
             work.spend(SEEK_STEPS + term.text.len() as u64 / 16)?;
@@ -123,6 +171,7 @@ pub(super) struct Scoring<'a> {
     store: &'a Store,
     statistics: &'a Statistics,
     scorer: Scorer,
+    counted: Counted,
     basis: Basis,
     payload: &'a [u8],
     average_length: f64,
@@ -140,7 +189,15 @@ impl<'a> Scoring<'a> {
             store,
             statistics,
             scorer: query.scorer,
-            basis: Basis::of(query),
+            counted: Counted::of(query),
+            basis: match Basis::of(query) {
+                Basis::Nothing
+                    if query.scorer != Scorer::Hamming && store.schema.score_field.is_some() =>
+                {
+                    Basis::DocumentScore
+                }
+                basis => basis,
+            },
             payload: &query.payload,
             // The statistics may be from before the first document.
             average_length: match statistics.documents {
@@ -163,42 +220,62 @@ impl<'a> Scoring<'a> {
         ids: &RoaringBitmap,
         work: &mut Work,
     ) -> Result<(), Error> {
-        for terms in scored(plan, self.scorer).filter(|_| self.basis == Basis::Terms) {
+        for terms in scored(plan, self.counted).filter(|_| self.basis == Basis::Terms) {
             let budget = self.store.check_steps(terms).saturating_mul(ids.len());
             terms.expand(budget, work)?;
         }
         Ok(())
     }
 
-    /// Of a document that matches. It is never NaN.
+    /// Of a document that matches.
     pub(super) fn score(
         &self,
         plan: &Plan<'_>,
         document: &Document,
         work: &mut Work,
     ) -> Result<f64, Error> {
-        let sum = match self.basis {
-            Basis::Nothing => return Ok(0.0),
-            Basis::DocumentScore => return Ok(document.score),
-            Basis::Payload => return self.similarity(document.payload(), work),
-            Basis::Terms => self.sum(plan, document, work)?,
-        };
-        let score = match self.scorer {
-            Scorer::DisMax => sum,
-            Scorer::Bm25 | Scorer::DocScore | Scorer::Hamming => sum * document.score,
-            Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25 => {
-                let norm = match self.scorer {
-                    Scorer::TfIdf => self.highest_frequency(document, work)?,
-                    Scorer::TfIdfByLength => document.length,
-                    _ => 1.0,
-                };
-                // A document may have no text.
-                let norm = if norm == 0.0 { 1.0 } else { norm };
-                let gaps = proximity::squared_gaps(plan, document, work)?;
-                sum * document.score / norm / libm::sqrt(gaps.max(1.0))
+        match self.basis {
+            Basis::Nothing => Ok(0.0),
+            Basis::DocumentScore => Ok(document.score),
+            Basis::Payload => self.similarity(document.payload(), work),
+            Basis::Terms => Ok(self.scores(plan, &Batch::single(document), work)?[0]),
+        }
+    }
+
+    /// Of documents that match. None is NaN.
+    pub(super) fn scores(
+        &self,
+        plan: &Plan<'_>,
+        batch: &Batch<'_>,
+        work: &mut Work,
+    ) -> Result<Vec<f64>, Error> {
+        let documents = batch.documents.iter();
+        if self.basis != Basis::Terms {
+            return documents.map(|it| self.score(plan, it, work)).collect();
+        }
+        let mut scores = self.sums(plan, batch, work)?;
+        let each = scores.iter_mut().zip(documents);
+        match self.scorer {
+            Scorer::DisMax => {}
+            Scorer::Bm25 | Scorer::DocScore | Scorer::Hamming => {
+                each.for_each(|(sum, document)| *sum *= document.score);
             }
-        };
-        Ok(if score.is_nan() { 0.0 } else { score })
+            Scorer::TfIdf | Scorer::TfIdfByLength | Scorer::LegacyBm25 => {
+                for (sum, document) in Wanted::fields(plan.fields()).ahead(each, |it| it.1) {
+                    let norm = match self.scorer {
+                        Scorer::TfIdf => self.highest_frequency(document, work)?,
+                        Scorer::TfIdfByLength => document.length,
+                        _ => 1.0,
+                    };
+                    // A document may have no text.
+                    let norm = if norm == 0.0 { 1.0 } else { norm };
+                    let gaps = proximity::squared_gaps(plan, document, work)?;
+                    *sum = *sum * document.score / norm / libm::sqrt(gaps.max(1.0));
+                }
+            }
+        }
+        (scores.iter_mut().filter(|it| it.is_nan())).for_each(|it| *it = 0.0);
+        Ok(scores)
     }
 
     /// See [`Scorer::Hamming`].
@@ -220,54 +297,147 @@ impl<'a> Scoring<'a> {
         }
     }
 
-    /// The plan must match, unless it is a word.
-    fn sum(&self, plan: &Plan<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
-        work.spend(1)?;
-        let (mut sum, counts_filters) = (0.0, self.scorer.counts_filters());
+    /// The plan must match each document, unless it [has only words](has_only_words).
+    fn sums(&self, plan: &Plan<'_>, batch: &Batch<'_>, work: &mut Work) -> Result<Vec<f64>, Error> {
+        work.spend(2 + batch.len() as u64 / 4)?;
+        let counts_filters = self.counted >= Counted::Filters;
+        let filter = || {
+            (batch.documents.iter())
+                .map(|it| self.term(1.0, 1.0, it))
+                .collect()
+        };
         match plan {
-            Plan::Words(terms) => return self.words(terms, document, work),
-            Plan::Tags(terms) if counts_filters => return self.words(terms, document, work),
-            Plan::All | Plan::Range(..) | Plan::Near(..) if counts_filters => {
-                return Ok(self.term(1.0, 1.0, document));
+            Plan::Words(terms) => return self.words(terms, batch, work),
+            Plan::Tags(terms) if counts_filters => return self.words(terms, batch, work),
+            Plan::All | Plan::Range(..) | Plan::Near(..) if counts_filters => return Ok(filter()),
+            Plan::VectorRange(..) | Plan::Missing(_) | Plan::Not(_)
+                if self.counted == Counted::All =>
+            {
+                return Ok(filter());
             }
-            Plan::Weighted(weight, plan) => return Ok(weight * self.sum(plan, document, work)?),
-            Plan::And(plans, _) => {
-                for plan in plans {
-                    sum += self.sum(plan, document, work)?;
+            Plan::Weighted(weight, plan) => {
+                let sums = self.sums(plan, batch, work)?;
+                return Ok(sums.into_iter().map(|it| weight * it).collect());
+            }
+            _ => {}
+        }
+        let mut sums = vec![0.0; batch.len()];
+        for child in plan.children() {
+            if let Plan::And(..) = plan {
+                let parts = self.sums(child, batch, work)?;
+                (sums.iter_mut().zip(parts)).for_each(|(sum, part)| *sum += part);
+            } else if has_only_words(child, work)? {
+                let parts = self.sums(child, batch, work)?;
+                (sums.iter_mut().zip(parts)).for_each(|(sum, part)| *sum = self.unite(*sum, part));
+            } else if counts_filters || !child.children().is_empty() {
+                let (each, mut matching) = (batch.documents.iter().enumerate(), Vec::new());
+                for (at, document) in Wanted::fields(child.fields()).ahead(each, |it| it.1) {
+                    matching.extend(child.matches(document, work)?.then_some(at));
                 }
-            }
-            _ => {
-                for plan in plan.children() {
-                    work.spend(1)?;
-                    if matches!(plan, Plan::Words(_))
-                        || (counts_filters || !plan.children().is_empty())
-                            && plan.matches(document, work)?
-                    {
-                        sum = self.unite(sum, self.sum(plan, document, work)?);
-                    }
+                let parts = self.sums(child, &batch.part(&matching), work)?;
+                for (at, part) in matching.into_iter().zip(parts) {
+                    sums[at] = self.unite(sums[at], part);
                 }
             }
         }
-        Ok(sum)
+        Ok(sums)
     }
 
-    fn words(&self, terms: &Terms<'_>, document: &Document, work: &mut Work) -> Result<f64, Error> {
-        let weighted = |field: &FieldId, positions: &[u32]| match terms.dictionary {
-            Dictionary::Tags(_) => 1.0,
-            _ => self.store.field(*field).map_or(0.0, weight) * positions.len() as f64,
+    fn words(
+        &self,
+        terms: &Terms<'_>,
+        batch: &Batch<'_>,
+        work: &mut Work,
+    ) -> Result<Vec<f64>, Error> {
+        let mut sums = vec![0.0; batch.len()];
+        if terms.known().is_some_and(<[_]>::is_empty) {
+            return Ok(sums);
+        }
+        if !self.prefers_postings(terms, batch, work)? {
+            let each = sums.iter_mut().zip(&batch.documents);
+            for (sum, document) in Wanted::fields(&terms.fields).ahead(each, |it| it.1) {
+                *sum = self.words_in(terms, document, work)?;
+            }
+            return Ok(sums);
+        }
+        let mut tally = Tally::new(batch);
+        for &(id, rarity) in self.rarities(terms, work)? {
+            let term = self.store.lexicon.term(id);
+            work.spend(CHECK_STEPS + term.lists.len() as u64)?;
+            for (field, list) in term.lists_in(&terms.fields) {
+                tally.add((id, *field), list, self.weight(terms, *field), work)?;
+            }
+            tally.finish(|at, frequency| {
+                sums[at] = self.unite(sums[at], self.term(frequency, rarity, batch.documents[at]));
+            });
+        }
+        Ok(sums)
+    }
+
+    /// Whether the postings of the terms within a batch are cheaper to read than its documents.
+    fn prefers_postings(
+        &self,
+        terms: &Terms<'_>,
+        batch: &Batch<'_>,
+        work: &mut Work,
+    ) -> Result<bool, Error> {
+        let (Some(ids), Some(span)) = (terms.known(), batch.span()) else {
+            return Ok(false);
         };
-        if let (0, Some(&[id])) = (terms.patterns(), terms.known()) {
+        let (count, span) = (ids.len() as u64, span as u64);
+        let budget = (2 * self.store.check_steps(terms)).saturating_mul(batch.len() as u64);
+        let Some(left) = budget.checked_sub(count * SEEK_STEPS + span / 64) else {
+            return Ok(false);
+        };
+        work.spend(count + span / 64)?;
+        let having = ids
+            .iter()
+            .map(|id| u64::from(self.store.lexicon.term(*id).documents));
+        let entries = having.sum::<u64>() * span / u64::from(self.store.documents.end());
+        Ok(entries / STEP_ENTRIES <= left)
+    }
+
+    /// The weight of one occurrence in a field.
+    fn weight(&self, terms: &Terms<'_>, field: FieldId) -> f64 {
+        match terms.dictionary {
+            Dictionary::Tags(_) => 1.0,
+            _ => self.store.field(field).map_or(0.0, weight),
+        }
+    }
+
+    /// See [`Terms::rarities`]. The terms must be known.
+    fn rarities<'t>(
+        &self,
+        terms: &'t Terms<'_>,
+        work: &mut Work,
+    ) -> Result<&'t [(TermId, f64)], Error> {
+        if let Some(rarities) = terms.rarities.get() {
+            return Ok(rarities);
+        }
+        let mut ids = terms.known().unwrap_or_default().to_vec();
+        work.spend(2 * SEEK_STEPS * ids.len() as u64)?;
+        ids.sort_unstable_by_key(|id| &self.store.lexicon.term(*id).text);
+        let rarities = ids.into_iter().map(|id| (id, self.rarity(id)));
+        Ok(terms.rarities.get_or_init(|| rarities.collect()))
+    }
+
+    fn words_in(
+        &self,
+        terms: &Terms<'_>,
+        document: &Document,
+        work: &mut Work,
+    ) -> Result<f64, Error> {
+        let weighted = |field: &FieldId, positions: &[u32]| {
+            self.weight(terms, *field) * (1.0 + f64::from(document::repeats(positions)))
+        };
+        if let Some([_]) = terms.known() {
             let mut frequency = 0.0;
             for field in &terms.fields {
                 terms.visit(document.terms(*field), work, |_, positions| {
                     frequency += weighted(field, positions);
                 })?;
             }
-            let rarity = *terms.rarity.get_or_init(|| self.rarity(id));
-            return Ok(self.term(frequency, rarity, document));
-        }
-        if terms.known().is_some_and(<[_]>::is_empty) {
-            return Ok(0.0);
+            return Ok(self.term(frequency, self.rarities(terms, work)?[0].1, document));
         }
         let mut found = Vec::new();
         for field in &terms.fields {
@@ -295,11 +465,16 @@ impl<'a> Scoring<'a> {
         }
     }
 
+    #[inline]
     fn term(&self, frequency: f64, rarity: f64, document: &Document) -> f64 {
         match self.scorer {
             _ if frequency == 0.0 => 0.0,
             Scorer::Bm25 => {
-                let norm = 1.0 - B + B * document.length / self.average_length;
+                // An index may have no text.
+                let norm = match self.average_length {
+                    0.0 => 1.0,
+                    average => 1.0 - B + B * document.length / average,
+                };
                 rarity * frequency * (K1 + 1.0) / (frequency + K1 * norm)
             }
             Scorer::LegacyBm25 => {
@@ -318,13 +493,18 @@ impl<'a> Scoring<'a> {
             if let FieldKind::Text { weight, .. } = field.kind {
                 let terms = document.terms(id);
                 work.spend(4 * terms.terms.len() as u64)?;
-                let words = (terms.distinct())
-                    .filter(|(id, _)| self.store.lexicon.term(*id).dictionary == Dictionary::Words);
-                found.extend(words.map(|(id, positions)| (id, weight * positions.len() as f64)));
+                let each = terms.distinct();
+                found.extend(each.map(|(id, positions)| (id, weight * positions.len() as f64)));
             }
         }
         found.sort_by_key(|(id, _)| *id);
-        let runs = found.chunk_by(|a, b| a.0 == b.0);
-        Ok((runs.map(|run| run.iter().map(|(_, part)| part).sum())).fold(0.0, f64::max))
+        // The dictionary of a term is seldom in a cache, so it is read last.
+        let is_word = |id| self.store.lexicon.term(id).dictionary == Dictionary::Words;
+        Ok(found.chunk_by(|a, b| a.0 == b.0).fold(0.0, |highest, run| {
+            match run.iter().map(|(_, part)| part).sum() {
+                frequency if frequency > highest && is_word(run[0].0) => frequency,
+                _ => highest,
+            }
+        }))
     }
 }

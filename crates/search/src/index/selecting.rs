@@ -9,11 +9,13 @@ use std::ops::RangeInclusive;
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::document::Document;
-use super::lexicon::Postings;
 use super::plan::Plan;
+use super::postings::Postings;
+use super::preload::Wanted;
+use super::proximity::Places;
 use super::store::{SEEK_STEPS, Store};
 use super::terms::{CHECK_STEPS, Terms};
-use super::{DocumentId, geo, proximity};
+use super::{DocumentId, geo};
 use crate::schema::FieldId;
 use crate::{Error, Work};
 
@@ -68,8 +70,9 @@ impl Store {
                 let Some(proximity) = *proximity else {
                     return Ok(within);
                 };
-                return self.filter(&within, work, |document, work| {
-                    proximity::holds(proximity, plans, document, work)
+                let mut places = Places::default();
+                return self.filter(&within, plan.fields(), work, |document, work| {
+                    places.are_close(proximity, plans, document, work)
                 });
             }
             Plan::Or(plans) => {
@@ -101,16 +104,19 @@ impl Store {
                     Some(near) => self.intersect(near, &within, work)?,
                     None => within,
                 };
-                return self.filter(&within, work, check);
+                return self.filter(&within, plan.fields(), work, check);
             }
             Plan::Missing(field) => Some(&self.column(*field).missing)
                 .filter(|missing| self.steps(missing) <= candidates * CHECK_STEPS)
                 .map(Cow::Borrowed),
-            Plan::VectorRange(..) => None,
+            Plan::VectorRange(target, radius) => {
+                let found = self.within_radius(target, *radius, &within, work)?;
+                return Ok(Cow::Owned(found));
+            }
         };
         match found {
             Some(found) => self.intersect(found, &within, work),
-            None => self.filter(&within, work, check),
+            None => self.filter(&within, plan.fields(), work, check),
         }
     }
 
@@ -148,15 +154,17 @@ impl Store {
         Ok(Cow::Owned(&*found & within))
     }
 
+    /// The candidates that pass a check, which reads these fields.
     fn filter(
         &self,
         within: &RoaringBitmap,
+        fields: &[FieldId],
         work: &mut Work,
-        check: impl Fn(&Document, &mut Work) -> Result<bool, Error>,
+        mut check: impl FnMut(&Document, &mut Work) -> Result<bool, Error>,
     ) -> Result<Ids<'static>, Error> {
         let mut kept = Vec::new();
-        for id in within {
-            kept.extend(check(&self.documents[id], work)?.then_some(id));
+        for (id, document) in self.read_ahead(within, Wanted::fields(fields)) {
+            kept.extend(check(document, work)?.then_some(id));
         }
         Ok(Cow::Owned(self.bitmap(kept)))
     }
@@ -186,15 +194,15 @@ impl Store {
             return Ok(None);
         };
         let steps = lists.iter().map(|list| match list {
-            Postings::Many(ids) => self.steps(ids),
+            Postings::Many(list) => self.steps(&list.ids),
             short => short.len() * ENTRY_STEPS,
         });
         let steps: u64 = steps.sum();
         if steps > budget {
             return Ok(None);
         }
-        if let [Postings::Many(ids)] = lists[..] {
-            return Ok(Some(Cow::Borrowed(ids)));
+        if let [Postings::Many(list)] = lists[..] {
+            return Ok(Some(Cow::Borrowed(&list.ids)));
         }
         work.spend(steps)?;
         let (mut short, mut long) = (Vec::new(), Vec::new());
@@ -202,7 +210,7 @@ impl Store {
             match list {
                 Postings::One(id) => short.push(*id),
                 Postings::Few(ids) => short.extend(ids),
-                Postings::Many(ids) => long.push(&**ids),
+                Postings::Many(list) => long.push(&list.ids),
             }
         }
         Ok(Some(Cow::Owned(long.union() | self.bitmap(short))))

@@ -8,17 +8,22 @@ use std::sync::Arc;
 
 use base::Rng;
 use roaring::RoaringBitmap;
-use vectors::{VectorId, Vectors};
+use vectors::{Element, VectorId, Vectors};
 
-use super::document::{Document, Draft, Drafts};
-use super::lexicon::{Lexicon, Term, entry_bytes};
+use super::document::{self, Document, Draft, Drafts};
+use super::lexicon::{Lexicon, Term};
 use super::slab::Slab;
-use super::{Counts, DocumentId, geo, tree_bytes};
+use super::{Counts, DocumentId, geo, ordered, tree_bytes};
 use crate::schema::{Field, FieldId, FieldKind, Schema};
 use crate::source::{Extracted, Values};
 
 /// The steps of a search in a tree.
 pub(super) const SEEK_STEPS: u64 = 30;
+/// The most memory that the tokens of a byte of text take before they are interned.
+const DRAFT_BYTES: usize = 6;
+
+/// The most numbers that one change replaces in place.
+const REPLACED_MAX: usize = 8;
 
 /// One field of all live documents.
 #[derive(Default)]
@@ -45,7 +50,8 @@ pub(super) struct Store {
     document_bytes: usize,
 }
 
-/// The document of a key before and after a put. They are the same one if no indexed value has changed.
+/// The document of a key before and after a put. They are the same one if no indexed value has changed, or if
+/// [numbers were replaced](Store::replace_numbers) in it.
 #[derive(Clone, Copy)]
 pub(super) struct Change {
     pub(super) old: Option<DocumentId>,
@@ -63,6 +69,9 @@ impl Store {
         let mut rng = Rng::new(seed);
         let column = |field: &Field| Column {
             vectors: match field.kind {
+                FieldKind::Vector(it) if it.element == Element::Float64 => Some(
+                    Vectors::of_doubles(it.dimensions, it.metric, it.graph, rng.draw()),
+                ),
                 FieldKind::Vector(it) => {
                     Some(Vectors::new(it.dimensions, it.metric, it.graph, rng.draw()))
                 }
@@ -90,11 +99,25 @@ impl Store {
         &self.columns[usize::from(field)]
     }
 
-    /// Adds the steps that it has taken to `steps`.
-    pub(super) fn put(&mut self, key: &[u8], new: Option<Extracted>, steps: &mut u64) -> Change {
+    /// Adds the steps that it has taken to `steps`. If a new document may take more than `free_bytes`, it changes nothing and returns that size.
+    pub(super) fn put(
+        &mut self,
+        key: &[u8],
+        new: Option<Extracted>,
+        free_bytes: usize,
+        steps: &mut u64,
+    ) -> Result<Change, usize> {
         *steps += 2 * SEEK_STEPS;
         let old = self.keys.get(key).copied();
         let new = new.map(|extracted| {
+            let texts = extracted.fields.iter().flat_map(|it| match it {
+                Values::Texts(texts) => &texts[..],
+                _ => &[],
+            });
+            let draft_bytes = DRAFT_BYTES * texts.map(Vec::len).sum::<usize>();
+            if draft_bytes > free_bytes {
+                return Err(draft_bytes);
+            }
             let mut values = extracted.fields.into_iter();
             let draft = |field| {
                 Draft::new(
@@ -104,7 +127,7 @@ impl Store {
                     extracted.language,
                 )
             };
-            let drafts = Drafts {
+            let mut drafts = Drafts {
                 fields: self.schema.fields.iter().map(draft).collect(),
                 language: extracted.language,
                 score: extracted.score,
@@ -112,9 +135,15 @@ impl Store {
             };
             *steps += drafts.fields.iter().map(Draft::steps).sum::<u64>();
             *steps += drafts.payload.len() as u64 / 16;
-            old.filter(|old| self.is_same(&drafts, *old))
-                .unwrap_or_else(|| self.build(key, &drafts, old))
+            if let Some(old) = old.filter(|old| self.is_same(&drafts, *old)) {
+                return Ok(old);
+            }
+            match drafts.sort() {
+                bytes if bytes > free_bytes => Err(bytes),
+                _ => Ok(self.build(key, &drafts, old)),
+            }
         });
+        let new = new.transpose()?;
         if new != old {
             *steps += old.map_or(0, |old| self.set_live(old, false));
             *steps += new.map_or(0, |new| 3 * self.set_live(new, true));
@@ -123,7 +152,34 @@ impl Store {
                 None => self.keys.remove(key),
             };
         }
-        Change { old, new }
+        Ok(Change { old, new })
+    }
+
+    /// Changes the numbers of a live document in place, and returns the former ones. Returns `None` and changes nothing unless these
+    /// fields have a single number before and after, with the same text if any.
+    pub(super) fn replace_numbers(
+        &mut self,
+        id: DocumentId,
+        fields: &[(FieldId, Values)],
+    ) -> Option<Box<[(FieldId, u64)]>> {
+        (fields.len() <= REPLACED_MAX).then_some(())?;
+        let document = &mut self.documents[id];
+        let single = |(field, values): &(FieldId, Values)| match values {
+            Values::Numbers(numbers, text) if numbers.len() == 1 => {
+                let fits = document.numbers(*field).len() == 1 && document.numeral(*field) == text;
+                fits.then(|| (*field, ordered(numbers[0])))
+            }
+            _ => None,
+        };
+        let mut numbers: Box<[_]> = fields.iter().map(single).collect::<Option<_>>()?;
+        for (field, number) in &mut numbers {
+            let (new, old) = (*number, document.replace_number(*field, *number));
+            let column = &mut self.columns[usize::from(*field)].ordered;
+            column.remove(&(old, id));
+            column.insert((new, id));
+            *number = old;
+        }
+        Some(numbers)
     }
 
     fn is_same(&self, drafts: &Drafts, old: DocumentId) -> bool {
@@ -136,7 +192,7 @@ impl Store {
     fn build(&mut self, key: &[u8], drafts: &Drafts, old: Option<DocumentId>) -> DocumentId {
         let id = self.documents.insert(Document::default());
         let old = old.map(|old| &self.documents[old]);
-        let store_vector = |field: FieldId, at: usize, vector: &[f32]| {
+        let store_vector = |field: FieldId, at: usize, vector: &[f64]| {
             let Some(vectors) = &mut self.columns[usize::from(field)].vectors else {
                 unreachable!("only a VECTOR field has a draft with vectors");
             };
@@ -188,11 +244,15 @@ impl Store {
                 FieldKind::Text { .. } | FieldKind::Tag { .. } => {
                     let terms = document.terms(field);
                     count(&mut column.tokens, terms.tokens().into());
-                    for (term, _) in terms.distinct() {
+                    for (term, positions) in terms.distinct() {
                         entries += 1;
+                        let repeats = |other| match other == id {
+                            true => document::repeats(positions),
+                            false => self.documents[other].terms(field).repeats(term),
+                        };
                         match is_live {
-                            true => self.lexicon.add(term, field, id),
-                            false => self.lexicon.retire(term, field, id),
+                            true => self.lexicon.add((term, field), id, repeats),
+                            false => self.lexicon.retire((term, field), id),
                         }
                     }
                 }
@@ -208,14 +268,19 @@ impl Store {
             return 0;
         };
         let bytes = |(field, id): (&Field, FieldId)| match field.kind {
-            FieldKind::Vector(it) => {
-                dropped(&self.documents, change, id).count() * it.dimensions * size_of::<f32>()
+            FieldKind::Vector(_) => {
+                let each = self
+                    .column(id)
+                    .vectors
+                    .as_ref()
+                    .map_or(0, Vectors::vector_bytes);
+                dropped(&self.documents, change, id).count() * each
             }
             FieldKind::Text { .. } | FieldKind::Tag { .. } => (self.documents[old].terms(id))
                 .distinct()
                 .map(|(term, _)| self.lexicon.term(term))
                 .filter(|term| term.documents == 0)
-                .map(|term| size_of::<Term>() + entry_bytes(&term.text))
+                .map(|term| size_of::<Term>() + term.text_bytes())
                 .sum(),
             FieldKind::Numeric | FieldKind::Geo => 0,
         };

@@ -5,8 +5,10 @@
 use std::cell::OnceCell;
 
 use super::document::{Document, Occurrences};
-use super::lexicon::{Dictionary, Lexicon, Postings, TermId};
+use super::lexicon::{Dictionary, Lexicon, TermId};
+use super::postings::Postings;
 use super::store::SEEK_STEPS;
+use super::term_text::INLINE_BYTES;
 use crate::query::Word;
 use crate::schema::FieldId;
 use crate::{Error, Work};
@@ -15,6 +17,10 @@ use crate::{Error, Work};
 pub(super) const CHECK_STEPS: u64 = 8;
 /// The steps to reach the text of a term, which misses the cache.
 const TERM_STEPS: u64 = 18;
+/// The steps to reach the next term of a dictionary, if its text is inline.
+const SCAN_STEPS: u64 = 4;
+/// A walk of a dictionary passes over so many terms that cannot match, before it seeks the end of them.
+const PASSED_MAX: u32 = 6;
 
 pub(super) struct Terms<'a> {
     lexicon: &'a Lexicon,
@@ -26,8 +32,8 @@ pub(super) struct Terms<'a> {
     patterns: Vec<&'a Word>,
     /// All matching terms, in ascending order.
     expansion: OnceCell<Vec<TermId>>,
-    /// Its inverse document frequency if it has no pattern, once a score has needed it.
-    pub(super) rarity: OnceCell<f64>,
+    /// All matching terms in the order of their texts, with their inverse document frequencies, once a score has needed them.
+    pub(super) rarities: OnceCell<Vec<(TermId, f64)>>,
 }
 
 impl<'a> Terms<'a> {
@@ -50,7 +56,7 @@ impl<'a> Terms<'a> {
             exact,
             patterns,
             expansion: OnceCell::new(),
-            rarity: OnceCell::new(),
+            rarities: OnceCell::new(),
         })
     }
 
@@ -67,8 +73,8 @@ impl<'a> Terms<'a> {
     }
 
     /// The empty token of `INDEXEMPTY` is no word.
-    fn is_match(&self, pattern: &Word, text: &[u8]) -> bool {
-        (self.dictionary != Dictionary::Words || !text.is_empty()) && pattern.matches(text, &[])
+    fn may_match(&self, text: &[u8]) -> bool {
+        self.dictionary != Dictionary::Words || !text.is_empty()
     }
 
     /// All matching terms, unless finding them takes more than `budget` steps.
@@ -80,12 +86,29 @@ impl<'a> Terms<'a> {
         let mut found = Vec::new();
         for pattern in &self.patterns {
             work.spend(SEEK_STEPS)?;
-            for (text, id) in self.lexicon.scan(self.dictionary, pattern.prefix()) {
+            let (prefix, mut bound, mut passed) = (pattern.prefix(), Vec::new(), 0);
+            let mut terms = self.lexicon.scan(self.dictionary, prefix);
+            let has_prefix = |it: &(&[u8], TermId)| prefix.is_empty() || it.0.starts_with(prefix);
+            while let Some((text, id)) = terms.next().filter(has_prefix) {
                 if start - work.left() > budget {
                     return Ok(None);
                 }
-                work.spend(TERM_STEPS + pattern.steps(text))?;
-                found.extend(self.is_match(pattern, text).then_some(id));
+                work.spend(match text.len() {
+                    ..=INLINE_BYTES => SCAN_STEPS,
+                    _ => TERM_STEPS,
+                })?;
+                if bound.is_empty() || *text >= *bound {
+                    work.spend(pattern.steps(text))?;
+                    let is_match =
+                        self.may_match(text) && pattern.matches_or_skips(text, &mut bound);
+                    found.extend(is_match.then_some(id));
+                    passed = 0;
+                } else if passed < PASSED_MAX {
+                    passed += 1;
+                } else {
+                    work.spend(SEEK_STEPS)?;
+                    terms = self.lexicon.scan(self.dictionary, &bound);
+                }
             }
         }
         work.spend(2 * (found.len() + self.exact.len()) as u64)?;
@@ -106,11 +129,9 @@ impl<'a> Terms<'a> {
         };
         let mut found = Vec::new();
         for id in ids {
-            let lists = &self.lexicon.term(*id).lists;
-            work.spend(CHECK_STEPS + lists.len() as u64)?;
-            let wanted =
-                (lists.iter()).filter(|(field, _)| self.fields.binary_search(field).is_ok());
-            found.extend(wanted.map(|(_, list)| list));
+            let term = self.lexicon.term(*id);
+            work.spend(CHECK_STEPS + term.lists.len() as u64)?;
+            found.extend(term.lists_in(&self.fields).map(|(_, list)| list));
         }
         Ok(Some(found))
     }
@@ -155,7 +176,7 @@ impl<'a> Terms<'a> {
         let term = self.lexicon.term(id);
         for pattern in (self.patterns.iter()).filter(|_| term.dictionary == self.dictionary) {
             work.spend(pattern.steps(&term.text))?;
-            if self.is_match(pattern, &term.text) {
+            if self.may_match(&term.text) && pattern.matches(&term.text, &[]) {
                 return Ok(true);
             }
         }

@@ -55,8 +55,8 @@ fn document_of(values: impl IntoIterator<Item = (FieldId, Values)>) -> Extracted
 fn record(tag: &str, number: usize) -> Option<Extracted> {
     Some(document_of([
         (TAG, Values::Tags(vec![tag.into()], tag.into())),
-        (NUMBER, Values::Numbers(vec![number as f64])),
-        (VECTOR, Values::Vectors(vec![vec![number as f32, 0.0]])),
+        (NUMBER, Values::Numbers(vec![number as f64], Vec::new())),
+        (VECTOR, Values::Vectors(vec![vec![number as f64, 0.0]])),
     ]))
 }
 
@@ -64,7 +64,7 @@ fn tag(text: &str) -> Node {
     Node::Tags(TAG, vec![Word::Exact(text.into())])
 }
 
-fn probe(vector: Vec<f32>, yields: usize) -> VectorProbe {
+fn probe(vector: Vec<f64>, yields: usize) -> VectorProbe {
     VectorProbe {
         field: VECTOR,
         vector,
@@ -72,7 +72,7 @@ fn probe(vector: Vec<f32>, yields: usize) -> VectorProbe {
     }
 }
 
-fn knn(vector: Vec<f32>, count: usize) -> Knn {
+fn knn(vector: Vec<f64>, count: usize) -> Knn {
     Knn {
         probe: probe(vector, 0),
         count,
@@ -86,10 +86,12 @@ fn query_of(root: Node) -> Query {
         root,
         knn: None,
         distance_names: vec![b"knn".to_vec(), b"range".to_vec()],
+        double_distances: Vec::new(),
         keys: None,
         scorer: Scorer::Bm25,
         payload: Vec::new(),
         yields_payloads: false,
+        yields_terms: false,
     }
 }
 
@@ -137,8 +139,19 @@ fn search_with(
         })
     };
     let part = |shard: &Index| shard.search(selection, &statistics, &mut read_text, &mut work);
-    let parts = shards.iter().map(part).map(|part| sent(&part.unwrap()));
-    let (found, cutoff) = selection.merge(parts.collect());
+    let pack = |found: Found| {
+        let mut packed = Packed::default();
+        found.hits.iter().for_each(|hit| packed.push(hit));
+        packed.total = found.total;
+        sent(&packed)
+    };
+    let parts = Vec::from_iter(shards.iter().map(part).map(|part| pack(part.unwrap())));
+    let unpacked = parts.iter().map(|part| part.clone().unpack().unwrap());
+    let (found, cutoff) = selection.merge(unpacked.collect());
+    if selection.keeps_all(&parts) {
+        let hits = Vec::from_iter(selection.interleave(&parts).map(Result::unwrap));
+        assert_eq!((&hits, &cutoff), (&found.hits, &Cutoff::default()));
+    }
     Outcome {
         statistics,
         found,
@@ -259,6 +272,71 @@ fn random_queries_equal_a_scan_on_one_index_and_on_three() {
 }
 
 #[test]
+fn scores_from_postings_have_the_bits_of_scores_from_documents() {
+    let (mut rng, mut index, keys) = (Rng::new(9), index(FLAT), 5000);
+    for round in 0..40 {
+        // Lists grow long, and are short again after round 25.
+        let changed = match round {
+            0 | 25 => Vec::from_iter(0..keys),
+            _ => Vec::from_iter((0..100).map(|_| rng.index(keys))),
+        };
+        for number in changed {
+            let document = random::document(&mut rng, None, true);
+            index.put(
+                &key(number),
+                document.filter(|_| round != 25 || number % 50 == 0),
+            );
+        }
+        let query = Query {
+            knn: None,
+            keys: None,
+            ..random::query(&mut rng, keys)
+        };
+        let search = |count, order| {
+            let selection = Selection {
+                with_scores: true,
+                ..first(count, order, &query)
+            };
+            Outcome::of(&index, selection).found.hits
+        };
+        // In any other order, each hit is scored by itself.
+        let mut expected = search(usize::MAX, Order::Any);
+        keep_first(&mut expected, Order::Relevance, usize::MAX);
+        assert!(
+            search(usize::MAX, Order::Relevance) == expected,
+            "{query:?}"
+        );
+        expected.truncate(7);
+        assert_eq!(search(7, Order::Relevance), expected, "{query:?}");
+    }
+}
+
+#[test]
+fn a_fuzzy_word_finds_every_near_term_and_skips_most_others() {
+    let (mut rng, mut index) = (Rng::new(3), index(FLAT));
+    let mut word = || Vec::from_iter((0..4 + rng.index(3)).map(|_| b'j' + rng.below(6) as u8));
+    let words = std::collections::BTreeSet::from_iter((0..8000).map(|_| word()));
+    for word in &words {
+        index.put(
+            word,
+            Some(document_of([(BODY, Values::Texts(vec![word.clone()]))])),
+        );
+    }
+    for distance in [1, 1, 1, 2, 2, 3] {
+        let fuzzy = Word::Fuzzy(word(), distance);
+        let query = query_of(Node::Word(vec![BODY], fuzzy.clone()));
+        let outcome = Outcome::of(&index, first(usize::MAX, Order::Any, &query));
+        let expected = words.iter().filter(|it| fuzzy.matches(it, &[]));
+        assert!(outcome.found.hits.iter().map(|it| &it.key).eq(expected));
+        assert!(
+            distance > 1 || outcome.steps < 2 * words.len() as u64,
+            "{}",
+            outcome.steps
+        );
+    }
+}
+
+#[test]
 fn may_differ_is_true_once_the_result_has_differed() {
     let mut world = World::new(6, 20);
     let (mut differed, mut same, mut validated) = (0, 0, 0);
@@ -337,6 +415,50 @@ fn may_differ_ignores_exactly_the_changes_that_do_not_matter() {
         let found = before.map(|(outcome, it)| outcome.may_differ(&index, 4, it));
         assert_eq!(found, expected, "{puts:?}");
     }
+}
+
+#[test]
+fn amending_a_number_is_like_putting_the_document() {
+    let rng = &mut Rng::new(83);
+    let (tagged, mut amendments) = (query_of(tag("a")), 0);
+    let [low, high] = [10.0, 30.0].map(std::ops::Bound::Included);
+    let ranged = query_of(Node::Range(NUMBER, low, high));
+    let selections = [
+        first(2, Order::Field(NUMBER, false), &tagged),
+        first(0, Order::Any, &ranged),
+        first(1, Order::Any, &ranged),
+    ];
+    let (mut amended, mut replaced, mut tags) = (index(FLAT), index(FLAT), ["a"; 8]);
+    for _ in 0..500 {
+        let (since, before) = (
+            amended.sequence(),
+            selections.map(|it| Outcome::of(&amended, it)),
+        );
+        for _ in 0..4 {
+            let (at, changes_tag) = (rng.index(tags.len()), rng.per_mille(200));
+            if changes_tag {
+                tags[at] = *rng.pick(&["a", "b"]);
+            }
+            let document = record(tags[at], rng.below(50) as _);
+            let number = document.as_ref().unwrap().fields[usize::from(NUMBER)].clone();
+            if !changes_tag && amended.amend(&key(at), &[(NUMBER, number)], None).is_some() {
+                amendments += 1;
+            } else {
+                amended.put(&key(at), document.clone());
+            }
+            replaced.put(&key(at), document);
+            for (before, selection) in before.iter().zip(selections) {
+                let [one, other] = [&amended, &replaced].map(|it| {
+                    (
+                        Outcome::of(it, selection).found,
+                        before.may_differ(it, since, selection),
+                    )
+                });
+                assert_eq!(one, other);
+            }
+        }
+    }
+    assert!(amendments > 1000);
 }
 
 #[test]
@@ -552,7 +674,9 @@ fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
         );
     }
     assert_eq!(index.counts().unlinked, 600);
-    while index.link(&mut 10_000) {}
+    while index.vectors().any(|(_, all)| all.backlog() > 0) {
+        index.link(10_000);
+    }
     index.put(&key(251), record("other", 251));
     index.put(&key(250), None);
     let nearest = |index: &Index, root, is_exact| {

@@ -2,6 +2,8 @@
 //!
 //! `BATCH_SIZE`, `HYBRID_POLICY BATCHES` and `EPSILON` are hints. They are checked as in Redis, and change no result.
 
+use vectors::Element;
+
 use super::lexer::{Kind, Token};
 use super::options::parse_number;
 use super::parser::{Parsed, Parser};
@@ -227,6 +229,10 @@ impl<'q> Parser<'q> {
         } else {
             probe.yields = Some(names.len());
             names.push(name.to_vec());
+            let kind = &self.schema.fields[usize::from(probe.field)].kind;
+            if matches!(kind, FieldKind::Vector(it) if it.element == Element::Float64) {
+                self.double_distances.extend(probe.yields);
+            }
             return Ok(());
         };
         Err(invalid(problem))

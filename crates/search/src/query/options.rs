@@ -14,7 +14,9 @@ pub const LIST_ARGUMENTS_MAX: usize = 100_000;
 const NORMALIZED: &str = "BM25STD.NORM";
 
 /// The arguments that `FT.SEARCH`, `FT.AGGREGATE` and `FT.EXPLAIN` share: `PARAMS`, `DIALECT`, `VERBATIM`, `NOSTOPWORDS`, `INFIELDS`,
-/// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER`, `PAYLOAD` and `TIMEOUT`.
+/// `INKEYS`, `SLOP`, `INORDER`, `LANGUAGE`, `SCORER`, `PAYLOAD`, `TIMEOUT` and `FORMAT STRING`.
+///
+/// `WITHCOUNT` and `WITHOUTCOUNT` are hints: the total is always exact.
 #[derive(Clone, Debug, Default)]
 pub struct QueryOptions<'a> {
     /// 1 to 4.
@@ -91,6 +93,16 @@ impl<'a> QueryOptions<'a> {
                 self.scorer = scorer(name)?;
                 self.is_normalized = keyword(name) == NORMALIZED;
             }
+            "WITHCOUNT" | "WITHOUTCOUNT" => {}
+            "FORMAT" => {
+                let [format] = take_values(values, "FORMAT")?.map(keyword);
+                if format != "STRING" {
+                    return Err(invalid(format!("FORMAT {format} is not supported")));
+                }
+            }
+            name @ ("EXPLAINSCORE" | "EXPANDER") => {
+                return Err(invalid(format!("{name} is not supported")));
+            }
             _ => return Ok(false),
         }
         *args = rest;
@@ -126,10 +138,12 @@ impl<'a> QueryOptions<'a> {
             root,
             knn,
             distance_names: parser.distance_names,
+            double_distances: parser.double_distances,
             keys: keys.map(|keys| keys.iter().map(|key| key.to_vec()).collect()),
             scorer: self.scorer,
             payload: self.payload.to_vec(),
             yields_payloads: false,
+            yields_terms: false,
         })
     }
 

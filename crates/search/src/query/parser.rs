@@ -29,6 +29,12 @@ const PHRASE: Proximity = Proximity {
     is_in_order: true,
 };
 
+/// Unlike no proximity, it keeps the clauses together as one operand of a `SLOP`.
+const ANYWHERE: Proximity = Proximity {
+    slop: None,
+    is_in_order: false,
+};
+
 pub(super) type Parsed = Result<Option<Node>, Error>;
 
 /// Reads one query.
@@ -37,6 +43,7 @@ pub(super) struct Parser<'q> {
     pub(super) schema: &'q Schema,
     pub(super) options: &'q QueryOptions<'q>,
     pub(super) distance_names: Vec<Vec<u8>>,
+    pub(super) double_distances: Vec<usize>,
     /// The fields in which words are searched here.
     scope: Vec<FieldId>,
     is_in_modifier: bool,
@@ -64,6 +71,7 @@ impl<'q> Parser<'q> {
             schema,
             options,
             distance_names: Vec::new(),
+            double_distances: Vec::new(),
             scope: fields
                 .filter_map(|(id, field)| is_searched(field).then_some(id))
                 .collect(),
@@ -358,30 +366,44 @@ impl<'q> Parser<'q> {
             .unwrap_or(Node::Nothing))
     }
 
-    /// The phrase of a word's [pieces](chinese::split). The stars of an affix go to the first and the last.
+    /// All words of a term, each as the phrase of its [pieces](chinese::split). An affix is one word, and its stars go to the first and
+    /// the last piece.
     fn chinese(&mut self, word: Word) -> Parsed {
         let (text, stars) = match &word {
             Word::Exact(text) => (text, (false, false)),
             Word::Prefix(text) => (text, (false, true)),
             Word::Suffix(text) => (text, (true, false)),
             Word::Infix(text) => (text, (true, true)),
+            Word::Pattern(text) => {
+                return self
+                    .in_scope(Word::Pattern(chinese::simplified(text)))
+                    .map(Some);
+            }
             _ => return self.in_scope(word).map(Some),
         };
-        let mut pieces = Vec::new();
-        chinese::split(text, &mut |piece| pieces.push(piece));
+        let (text, mut pieces) = (chinese::simplified(text), Vec::new());
+        chinese::split(&text, &mut |piece| pieces.push(piece));
         self.count_clauses(1)?;
-        let mut nodes = Vec::new();
-        for piece in pieces {
-            let stars = (
-                stars.0 && piece.start == 0,
-                stars.1 && piece.end == text.len(),
-            );
-            match affix(text[piece].to_vec(), stars)? {
-                Word::Exact(term) if self.schema.stop_words.contains(&term) => {}
-                word => nodes.push(self.in_scope(word)?),
+        let starts = match stars {
+            (false, false) if pieces.len() <= CLAUSES_MAX => chinese::word_starts(&text),
+            _ => Vec::new(),
+        };
+        let mut words = Vec::new();
+        for word in pieces.chunk_by(|_, next| starts.binary_search(&next.start).is_err()) {
+            let mut nodes = Vec::new();
+            for piece in word {
+                let stars = (
+                    stars.0 && piece.start == 0,
+                    stars.1 && piece.end == text.len(),
+                );
+                match affix(text[piece.clone()].to_vec(), stars)? {
+                    Word::Exact(term) if self.schema.stop_words.contains(&term) => {}
+                    word => nodes.push(self.in_scope(word)?),
+                }
             }
+            words.extend(combine(nodes, |nodes| Node::And(nodes, Some(PHRASE))));
         }
-        Ok(combine(nodes, |nodes| Node::And(nodes, Some(PHRASE))))
+        Ok(combine(words, |words| Node::And(words, Some(ANYWHERE))))
     }
 
     fn fuzzy(&mut self) -> Result<Node, Error> {
@@ -389,7 +411,10 @@ impl<'q> Parser<'q> {
         while distance < FUZZY_DISTANCE_MAX && self.lexer.take(b'%') {
             distance += 1;
         }
-        let term = lower_case(&unescape(self.value()?));
+        let mut term = lower_case(&unescape(self.value()?));
+        if self.language().is_chinese() {
+            term = chinese::simplified(&term);
+        }
         check_pattern(&term)?;
         for _ in 0..distance {
             self.lexer.expect_symbol(b'%')?;

@@ -156,6 +156,8 @@ fn a_chinese_word_is_the_phrase_of_its_characters() {
         @t:"我爱，Redis" ==> EXACT {@t:我 @t:爱 @t:redis}
         the数据re* ==> EXACT {数 据 PREFIX{re*}}
         ， 我 ==> 我
+        內存網格 ==> AND{EXACT {内 存} EXACT {网 格}} => {$slop: -1; $inorder: false;}
+        "內存網格" ==> EXACT {内 存 网 格}
     "#,
     );
 }

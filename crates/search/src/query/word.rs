@@ -1,10 +1,8 @@
 //! Whether a term or a tag matches a [`Word`]. Nothing here recurses.
 
 use super::Word;
+use super::fuzzy::is_within;
 use crate::text::metaphone;
-
-/// The largest distance of a fuzzy term, `%%%foo%%%`.
-pub const FUZZY_DISTANCE_MAX: u8 = 3;
 
 impl Word {
     /// Whether a term matches. `stem` is its stem, or empty in a field that does not stem.
@@ -15,10 +13,24 @@ impl Word {
             Word::Sound(code) => metaphone::of_token(term).as_ref() == Some(code),
             Word::Prefix(part) => term.starts_with(part),
             Word::Suffix(part) => term.ends_with(part),
-            Word::Infix(part) => part.is_empty() || term.windows(part.len()).any(|at| at == part),
+            Word::Infix(part) => {
+                part.is_empty()
+                    || (term.windows(part.len())).any(|at| at[0] == part[0] && at == part)
+            }
             Word::Pattern(pattern) => matches_pattern(pattern, term),
-            Word::Fuzzy(word, distance) => is_within(word, term, *distance),
+            Word::Fuzzy(word, distance) => is_within(word, term, *distance, |_, _| {}),
         }
+    }
+
+    /// Whether a term matches without a stem. It may set `bound` to a text: no term matches from this one until before that.
+    pub(crate) fn matches_or_skips(&self, term: &[u8], bound: &mut Vec<u8>) -> bool {
+        let Word::Fuzzy(word, distance) = self else {
+            return self.matches(term, &[]);
+        };
+        is_within(word, term, *distance, |start, end| {
+            start.clone_into(bound);
+            bound.extend_from_slice(end);
+        })
     }
 
     /// The bytes with which every matching term starts.
@@ -42,7 +54,7 @@ impl Word {
         let steps = match self {
             Word::Infix(part) => term.len().saturating_mul(4 + part.len()) / 8,
             Word::Pattern(part) => term.len().saturating_mul(part.len()) / 2,
-            Word::Fuzzy(word, distance) => usize::from(*distance) * (20 + word.len()),
+            Word::Fuzzy(word, _) => 8 + 2 * term.len().min(word.len()),
             Word::Sound(_) => 20 + term.len(),
             _ => 0,
         };
@@ -50,11 +62,15 @@ impl Word {
     }
 }
 
+/// The length of a character that starts with this byte, unless it is truncated.
+pub(super) fn announced_bytes(first: u8) -> usize {
+    (first.leading_ones() as usize).max(1)
+}
+
 /// The first character, and the rest. A byte that starts no UTF-8 sequence is a character.
-fn split_character(text: &[u8]) -> Option<(&[u8], &[u8])> {
+pub(super) fn split_character(text: &[u8]) -> Option<(&[u8], &[u8])> {
     let (first, rest) = text.split_first()?;
-    let announced = (first.leading_ones() as usize).saturating_sub(1);
-    let following = rest.iter().take(announced);
+    let following = rest.iter().take(announced_bytes(*first) - 1);
     Some(text.split_at(1 + following.take_while(|byte| *byte & 0xc0 == 0x80).count()))
 }
 
@@ -85,48 +101,4 @@ fn matches_pattern(mut pattern: &[u8], mut term: &[u8]) -> bool {
             None => return false,
         }
     }
-}
-
-/// Ukkonen's algorithm: for each number of edits, the least that is left of both texts on each diagonal of the distance matrix.
-fn is_within(word: &[u8], term: &[u8], distance: u8) -> bool {
-    type Rests<'t> = Option<(&'t [u8], &'t [u8])>;
-    const MIDDLE: usize = FUZZY_DISTANCE_MAX as usize + 1;
-    let distance = usize::from(distance.min(FUZZY_DISTANCE_MAX));
-    if word.len().abs_diff(term.len()) > 8 * distance {
-        return false;
-    }
-    let skip = |text| split_character(text).map(|(_, rest)| rest);
-    let mut diagonals: [Rests<'_>; 2 * MIDDLE + 1] = Default::default();
-    diagonals[MIDDLE] = Some((word, term));
-    for edits in 0..=distance {
-        let before = diagonals;
-        for at in MIDDLE - edits..=MIDDLE + edits {
-            let edited = [
-                before[at],
-                before[at]
-                    .filter(|_| edits > 0)
-                    .and_then(|(left, right)| Some((skip(left)?, skip(right)?))),
-                before[at - 1].and_then(|(left, right)| Some((left, skip(right)?))),
-                before[at + 1].and_then(|(left, right)| Some((skip(left)?, right))),
-            ];
-            let furthest = edited
-                .into_iter()
-                .flatten()
-                .min_by_key(|rests| rests.0.len());
-            let Some((mut left, mut right)) = furthest else {
-                continue;
-            };
-            while let Some((one, other)) = split_character(left).zip(split_character(right)) {
-                if one.0 != other.0 {
-                    break;
-                }
-                (left, right) = (one.1, other.1);
-            }
-            if left.is_empty() && right.is_empty() {
-                return true;
-            }
-            diagonals[at] = Some((left, right));
-        }
-    }
-    false
 }

@@ -10,8 +10,8 @@ use super::{
     VectorField, WEIGHT_MAX, shown,
 };
 use crate::Error;
-use crate::expression::Expression;
-use crate::text::{Language, StopWords, lower_case};
+use crate::expression::{Expression, MATCHED_TERMS};
+use crate::text::{Language, StopWords};
 
 /// In the order of `FT.INFO`.
 const HINTS: [&str; 5] = ["NOFREQS", "NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTFIELDS"];
@@ -121,6 +121,7 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
         default_score: 1.0,
         score_field: None,
         payload_field: None,
+        indexes_all: None,
         stop_words: StopWords::default(),
         options: Vec::new(),
         fields: Vec::new(),
@@ -139,6 +140,9 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
             "FILTER" => {
                 let text = args.value("FILTER")?;
                 let expression = Expression::parse(text)?;
+                if expression.properties().iter().any(|it| it == MATCHED_TERMS) {
+                    return unsupported("matched_terms in the FILTER of an index");
+                }
                 schema.filter = Some((String::from_utf8_lossy(text).into_owned(), expression));
             }
             "LANGUAGE" => {
@@ -157,11 +161,12 @@ fn index_options(args: &mut Args<'_>) -> Result<Schema, Error> {
             "PAYLOAD_FIELD" => payload_field = Some(name(args.value("PAYLOAD_FIELD")?)?),
             "STOPWORDS" => {
                 let words = args.names("STOPWORDS", STOP_WORDS_MAX)?;
-                schema.stop_words.0 = Some(words.iter().map(|it| lower_case(it)).collect());
+                schema.stop_words = StopWords::of(&words);
             }
-            option @ ("TEMPORARY" | "SKIPINITIALSCAN" | "INDEXALL") => {
-                return unsupported(option);
-            }
+            "INDEXALL" if args.take("ENABLE") => schema.indexes_all = Some(true),
+            "INDEXALL" if args.take("DISABLE") => schema.indexes_all = Some(false),
+            "INDEXALL" => return invalid("Invalid argument for `INDEXALL`, use ENABLE/DISABLE"),
+            option @ ("TEMPORARY" | "SKIPINITIALSCAN" | "ASYNC") => return unsupported(option),
             option => match HINTS.iter().position(|it| *it == option) {
                 Some(at) => has_hint[at] = true,
                 None => return invalid(format!("Unknown argument `{}`", shown(arg))),

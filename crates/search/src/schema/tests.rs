@@ -35,7 +35,7 @@ fn options_of_the_index_come_in_any_order() {
     assert_eq!(schema.options, ["NOFREQS", "NOHL"]);
     assert_eq!(schema.language.name(), "french");
     assert_eq!(schema.default_score, 0.5);
-    assert_eq!(schema.stop_words.0.unwrap(), [&b"foo"[..], b"schema"]);
+    assert_eq!(schema.stop_words.listed.unwrap(), [&b"foo"[..], b"schema"]);
     assert!(schema.score_field.unwrap().path.is_some());
     assert_eq!(parse("PREFIX 0 SCHEMA a TAG").unwrap().prefixes, [b""]);
 }
@@ -129,7 +129,8 @@ LANGUAGE klingon SCHEMA a TAG => Invalid language: `klingon` is not supported
 TEMPORARY 5 SCHEMA a TAG => TEMPORARY is not supported
 skipinitialscan SCHEMA a TAG => SKIPINITIALSCAN is not supported
 PAYLOAD_FIELD => Bad arguments for PAYLOAD_FIELD: Expected an argument, but none provided
-INDEXALL ENABLE SCHEMA a TAG => INDEXALL is not supported
+FILTER matched_terms() SCHEMA a TAG => matched_terms in the FILTER of an index is not supported
+INDEXALL YES SCHEMA a TAG => Invalid argument for `INDEXALL`, use ENABLE/DISABLE
 SCHEMA a TEXT PHONETIC dm:de => PHONETIC requires dm:en, dm:fr, dm:pt or dm:es
 SCHEMA a GEOSHAPE => GEOSHAPE is not supported
 SCHEMA a VECTOR SVS-VAMANA 0 => SVS-VAMANA is not supported

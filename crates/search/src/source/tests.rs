@@ -53,8 +53,10 @@ TAG |  Ä b ,, c | ["ä b", "c"] " Ä b ,, c"
 TAG |  | [] ""
 TAG INDEXEMPTY | a, , | ["a", "", ""] "a, ,"
 TAG SEPARATOR ; CASESENSITIVE | A,b;C | ["A,b", "C"] "A,b;C"
-NUMERIC | +1.5e1 | Numbers([15.0])
-NUMERIC | -inf | Numbers([-inf])
+NUMERIC | +1.5e1 | Numbers([15.0], [])
+NUMERIC SORTABLE | 01 | Numbers([1.0], [48, 49])
+NUMERIC SORTABLE | -10 | Numbers([-10.0], [])
+NUMERIC | -inf | Numbers([-inf], [])
 NUMERIC | nan | Invalid numeric value: 'nan'
 NUMERIC | 1e400 | Invalid numeric value: '1e400'
 NUMERIC |  | Invalid numeric value: ''
@@ -89,7 +91,7 @@ $ TAG | 1 | Invalid JSON type: Number cannot be indexed as TAG
 $[*] TAG | [] | Missing
 $[*] TAG | [["a"],["b"]] | Invalid JSON type: Array cannot be indexed as TAG
 $ NUMERIC | null | Missing
-$ NUMERIC | [1,null,2.5] | Numbers([1.0, 2.5])
+$ NUMERIC | [1,null,2.5] | Numbers([1.0, 2.5], [])
 $ NUMERIC | "1" | Invalid JSON type: String cannot be indexed as NUMERIC
 $ GEO | ["1,2","3,4"] | Points([(1.0, 2.0), (3.0, 4.0)])
 $ V FLOAT32 | [1,0.5] | Vectors([[1.0, 0.5]])
@@ -98,7 +100,8 @@ $ V FLOAT16 | [2049,0] | Vectors([[2048.0, 0.0]])
 $ V BFLOAT16 | [257,0] | Vectors([[256.0, 0.0]])
 $ V INT8 | [-128,128] | Invalid vector element at index 1
 $ V UINT8 | [0.5,1] | Invalid vector element at index 0
-$ V FLOAT64 | [1,1e39] | Invalid vector element at index 1
+$ V FLOAT64 | [0.1,1e39] | Vectors([[0.1, 1e39]])
+$ V FLOAT32 | [1,1e39] | Invalid vector element at index 1
 $ V FLOAT32 | [] | Invalid vector length. Expected 2, got 0
 $ V FLOAT32 | "12345678" | Invalid JSON type: String cannot be indexed as VECTOR"#;
     for [field, value, expected] in cases(table) {
@@ -138,7 +141,7 @@ fn a_document_may_have_its_own_language_and_score() {
     };
     assert_eq!(read(b"German", b"0.25"), ("german", 0.25));
     assert_eq!(read(b"klingon", b"x"), ("french", 0.5));
-    assert_eq!(read(b"", b"7"), ("french", 1.0));
+    assert_eq!(read(b"", b"7"), ("french", 7.0));
 }
 
 #[test]
@@ -155,6 +158,55 @@ fn the_filter_sees_the_key_attributes_and_other_fields() {
         [true; 4]
     );
     assert_eq!(["@n>10", "@__key=='j'", "@y+1>0"].map(passes), [false; 3]);
+    // A condition that cannot be evaluated is false, and the others still count.
+    for unknown in [
+        "@y",
+        "@y==1",
+        "@y!=1",
+        "@z>1",
+        "@y+1>0",
+        "startswith(@y,'a')",
+    ] {
+        let filters = [
+            "?||@n==10",
+            "@n==10||?",
+            "!(?)",
+            "case(?,0,1)",
+            "?&&1||1",
+            "?",
+            "1&&?",
+            "?||?",
+        ];
+        let passed = filters.map(|it| passes(&it.replace('?', unknown)));
+        assert_eq!(
+            passed,
+            [true, true, true, true, true, false, false, false],
+            "{unknown}"
+        );
+    }
+}
+
+/// Entries of format 5 replay differently if these change.
+#[test]
+fn sizes_are_fixed() {
+    let hash = Pairs(&[("a", b"x,y,z"), ("v", b"AB"), ("p", b"123")]);
+    let node = document(r#"{"a":["x,y",null],"v":[1,2]}"#);
+    let (hash, json) = (Source::Hash(&hash), Source::Json(node.view()));
+    for (definition, source, bytes) in [
+        ("FILTER 0 SCHEMA a TEXT gone TEXT", hash, 21),
+        ("PAYLOAD_FIELD p SCHEMA a TAG", hash, 53 + 19),
+        (&format!("SCHEMA v {VECTOR} UINT8"), hash, 32),
+        ("ON JSON SCHEMA $.a TAG", json, 12 + 32),
+        ("ON JSON SCHEMA $.a[*] TAG SEPARATOR ,", json, 9 + 48),
+        (&format!("ON JSON SCHEMA $.v {VECTOR} FLOAT32"), json, 32),
+        ("SCHEMA a TEXT", json, 0),
+    ] {
+        assert_eq!(
+            size_bytes(&schema(definition), b"k", source).0,
+            bytes,
+            "{definition}"
+        );
+    }
 }
 
 #[test]

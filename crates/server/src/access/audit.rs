@@ -1,8 +1,8 @@
 //! Logs administrative commands, failed logins and failed TLS handshakes.
 //!
-//! Flushes and changes of users, settings or the cluster are always logged; a client that floods the log with them is slowed down.
-//! Every other kind has its own budget, so a flood of one cannot hide another. Clients' text goes into string fields, which
-//! both log formats escape.
+//! Flushes and changes of users, settings or the cluster are always logged; a client that floods the log with them is slowed down. Each
+//! other kind of event has its own rate limit, so a flood of one kind cannot hide another. Text that a client has supplied goes only into
+//! string fields, which both log formats escape.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use base::lock;
-use commands::{Categories, Flags, Role, Spec, Traits};
+use engine::{Categories, Flags, Role, Spec, Traits};
 use runtime::AuditClass;
 use tokio::sync::Notify;
 use tracing::{debug, info, warn};
@@ -21,21 +21,21 @@ use crate::stats::redacted::{REDACTED, redacted};
 
 /// The `tracing` target of audit events. Operators filter the log by it (`docs/security.md`).
 pub const TARGET: &str = "server::audit";
-/// Only the events that must not be dropped have this field.
+/// The field that marks audit events which must never be dropped.
 pub const CHANGES_FIELD: &str = "changes";
-/// Beyond this many bytes of those per second, their clients wait for the next second, so that the log's queue does not overflow.
+/// The limit of change events, in bytes per second. Beyond it their clients wait for the next second, so the log's queue cannot overflow.
 const CHANGE_BYTES_MAX: usize = 1 << 20;
-/// About what a line takes beside its user and command.
+/// The approximate size of a log line without its user and command.
 const LINE_BYTES: usize = 200;
-/// Lines per second.
+/// The rate limits of the other events, in lines per second.
 const COMMANDS_MAX: u64 = 100;
 const FAILURES_MAX: u64 = 10;
 const WORDS_MAX: usize = 16;
 const WORD_BYTES_MAX: usize = 128;
-/// `piccolo node` and `piccolo shard` repeat their request more often than this until it is done.
+/// Identical cluster commands within this time are logged once: `piccolo node` and `piccolo shard` poll by repeating their request.
 const REPEAT: Duration = Duration::from_secs(2);
 
-/// See the module.
+/// The rate limits of a node's audit log.
 #[derive(Default)]
 pub(crate) struct Audit {
     change_bytes: AtomicUsize,
@@ -53,9 +53,9 @@ pub(crate) struct Call<'c> {
     pub(crate) args: &'c [&'c [u8]],
     pub(crate) user: &'c str,
     pub(crate) client: &'c Client,
-    /// It waits for an EXEC.
+    /// The command is queued in a transaction.
     pub(crate) is_queued: bool,
-    /// It is known to have no effect.
+    /// The command is known to have no effect.
     pub(crate) is_refused: bool,
 }
 
@@ -73,7 +73,7 @@ impl Call<'_> {
     }
 }
 
-/// Whether it is a flush or swap that its shard will refuse. `is_database` knows the numbers that exist.
+/// Whether the command is a flush or swap that its shard will refuse. `is_database` checks a database number.
 pub(crate) fn is_malformed(
     spec: &Spec,
     args: &[&[u8]],
@@ -108,13 +108,13 @@ impl<const MAX: u64> Budget<MAX> {
     }
 }
 
-/// A cheap filter for [`Audit::command`].
+/// Whether calls of the command may have to be audited. This cheap check lets other commands skip [`Audit::command`].
 #[inline]
 pub(crate) fn may_concern(spec: &Spec) -> bool {
     spec.flags.contains(Flags::ADMIN) || spec.categories.contains(Categories::DANGEROUS)
 }
 
-/// Leaves out what only reports, because monitoring calls that all the time.
+/// Whether the command changes something. Commands that only report are not audited, because monitoring calls them constantly.
 fn is_action(spec: &Spec, args: &[&[u8]]) -> bool {
     match spec.is_audited {
         Some(is_audited) => is_audited(args),
@@ -123,7 +123,7 @@ fn is_action(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 impl Audit {
-    /// To be called every second.
+    /// Resets the rate limits. Call it once a second.
     pub(crate) fn renew(&self) {
         self.change_bytes.store(0, Ordering::Relaxed);
         self.renewed.notify_waiters();
@@ -133,7 +133,8 @@ impl Audit {
         self.handshakes.renew("TLS handshake failed");
     }
 
-    /// `is_parameter` knows the names of `CONFIG SET`. If the call is logged, returns its event for the history.
+    /// Logs an administrative command, and returns its event for the cluster's history if it was logged. `is_parameter` recognizes the
+    /// parameter names of `CONFIG SET`.
     pub(crate) fn command(
         &self,
         call: &Call<'_>,
@@ -224,7 +225,8 @@ fn line(spec: &Spec, args: &[&[u8]], is_parameter: fn(&[u8]) -> bool) -> String 
             }
             // An audit log must name the users that were deleted.
             (Role::DeleteUsers, 2..) => args[place],
-            // After a misspelled name or a missing value, any word may be a password.
+            // Redact everything from the first unknown parameter name on: after a misspelled name or a missing value, any word may be a
+            // password.
             (Role::SetConfig, 2..)
                 if !args[2..=place]
                     .iter()

@@ -1,17 +1,17 @@
-//! What users were denied: ACL LOG.
+//! `ACL LOG`: the requests that access control has denied.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use base::Timestamp;
 
-/// Denials that are alike and no further apart than this are one entry.
-const ALIKE_WITHIN_MS: u64 = 60_000;
-/// So many of the last entries are looked at for one that is alike.
-const LOOKED_AT: usize = 10;
-/// An object is kept up to this length: whoever is denied chooses it.
+/// Similar denials within this time are merged into one entry.
+const MERGE_WINDOW_MS: u64 = 60_000;
+/// The number of recent entries that are searched for a similar one.
+const SCAN_LENGTH: usize = 10;
+/// The maximum stored length of an object, which the denied client controls.
 const OBJECT_BYTES: usize = 1024;
 
-/// One denial, or several that are alike.
+/// One denial, or several similar ones.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) count: u64,
@@ -19,48 +19,48 @@ pub(crate) struct Entry {
     pub(crate) reason: &'static str,
     /// `toplevel` or `multi`.
     pub(crate) context: &'static str,
-    /// What was denied.
+    /// The denied command, key or channel.
     pub(crate) object: Vec<u8>,
     pub(crate) user: String,
-    /// Set by [`AclLog::add`]: the number of the entry, and when it first happened.
+    /// The entry's id. [`AclLog::add`] sets it, and `created_at`.
     pub(crate) id: u64,
     pub(crate) created_at: Timestamp,
-    /// When it last happened.
+    /// The time of the latest denial.
     pub(crate) at: Timestamp,
     /// The client's line in `CLIENT LIST`.
     pub(crate) client: String,
 }
 
 impl Entry {
-    fn is_like(&self, other: &Entry) -> bool {
+    fn is_similar(&self, other: &Entry) -> bool {
         self.reason == other.reason
             && self.context == other.context
-            && self.at.millis().abs_diff(other.at.millis()) <= ALIKE_WITHIN_MS
+            && self.at.millis().abs_diff(other.at.millis()) <= MERGE_WINDOW_MS
             && self.object == other.object
             && self.user == other.user
     }
 }
 
-/// What was denied since the node started.
+/// The denials since the node started.
 #[derive(Debug, Default)]
 pub(crate) struct AclLog {
-    /// The last ones, newest first.
+    /// The most recent entries, newest first.
     entries: VecDeque<Entry>,
-    /// How many there were, by reason.
+    /// The total number of denials, by reason.
     counts: BTreeMap<&'static str, u64>,
     next_id: u64,
 }
 
 impl AclLog {
-    /// Adds one, and keeps `most`.
+    /// Adds a denial, and truncates the log to `most` entries.
     pub(crate) fn add(&mut self, mut entry: Entry, most: usize) {
         *self.counts.entry(entry.reason).or_default() += 1;
         entry.object.truncate(OBJECT_BYTES);
-        let mut last = self.entries.iter().take(LOOKED_AT);
-        let place = last.position(|there| there.is_like(&entry));
-        if let Some(alike) = place.and_then(|place| self.entries.remove(place)) {
-            entry.count += alike.count;
-            (entry.id, entry.created_at) = (alike.id, alike.created_at);
+        let mut last = self.entries.iter().take(SCAN_LENGTH);
+        let place = last.position(|there| there.is_similar(&entry));
+        if let Some(similar) = place.and_then(|place| self.entries.remove(place)) {
+            entry.count += similar.count;
+            (entry.id, entry.created_at) = (similar.id, similar.created_at);
         } else {
             (entry.id, entry.created_at) = (self.next_id, entry.at);
             self.next_id += 1;
@@ -73,7 +73,7 @@ impl AclLog {
         self.entries.iter().take(count).cloned().collect()
     }
 
-    /// How many there were for that reason, those of which nothing is kept among them.
+    /// The total number of denials for `reason`, including those that have left the log.
     pub(crate) fn count(&self, reason: &str) -> u64 {
         self.counts.get(reason).copied().unwrap_or_default()
     }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_alike_is_counted_together() {
+    fn similar_denials_are_merged() {
         let mut log = AclLog::default();
         for (object, at) in [("a", 0), ("b", 1), ("a", 2), ("a", 70_000)] {
             log.add(denied(object, at), 10);

@@ -1,11 +1,11 @@
-//! The call that a client is blocked in, kept so that a change of its user can refuse it.
+//! The command that a client is blocked in. It is kept so that it can be checked again, and refused, when the client's ACL user changes.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use base::lock;
-use commands::{Flags, Reply, Spec};
 use coordinator::acl::{Denial, Refused, User};
+use engine::{Flags, Reply, Spec};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -20,7 +20,7 @@ struct Call {
     spec: &'static Spec,
     args: Vec<Vec<u8>>,
     refused: Option<Refused>,
-    departure: Option<Departures>,
+    revocation: Option<RevokedCalls>,
 }
 
 impl BlockedCall {
@@ -29,7 +29,7 @@ impl BlockedCall {
             spec,
             args: args.iter().map(|arg| arg.to_vec()).collect(),
             refused: None,
-            departure: None,
+            revocation: None,
         }));
     }
 
@@ -72,46 +72,47 @@ impl BlockedCall {
         self.1.notified()
     }
 
-    /// Counts the call among `departures` until it ends.
-    pub(crate) fn depart(&self, departures: &Departures) {
+    /// Counts the call among `revoked_calls` until it ends.
+    pub(crate) fn mark_revoked(&self, revoked_calls: &RevokedCalls) {
         if let Some(call) = lock(&self.0).as_mut() {
-            call.departure = Some(departures.clone());
+            call.revocation = Some(revoked_calls.clone());
         }
     }
 }
 
-/// How long the reply to a change waits for [`Departures`]. Other nodes wait twice as long for this one.
-const DEPARTURE_TIMEOUT: Duration = Duration::from_secs(1);
-const DEPARTURE_POLL: Duration = Duration::from_millis(1);
+/// How long the reply to a change of users waits for [`RevokedCalls`]. If the change was made on another node, that node waits twice as
+/// long for this node's answer.
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(1);
+const REVOCATION_POLL: Duration = Duration::from_millis(1);
 
-/// Counts the blocked calls that have lost their permission but are still queued at a shard: each holds a clone. A change of
-/// users is acknowledged once they have left, so that they take nothing that is pushed after it.
+/// Counts the blocked calls that have lost their permission but are still queued at a shard: each holds a clone. A change of users is
+/// acknowledged once they have left the queues, so that they cannot pop an element that is pushed after the change.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Departures(Arc<()>);
+pub(crate) struct RevokedCalls(Arc<()>);
 
-impl Departures {
+impl RevokedCalls {
     fn are_pending(&self, since: Instant) -> bool {
-        Arc::strong_count(&self.0) > 1 && since.elapsed() < DEPARTURE_TIMEOUT
+        Arc::strong_count(&self.0) > 1 && since.elapsed() < REVOCATION_TIMEOUT
     }
 
     pub(crate) async fn wait(&self) {
         let since = Instant::now();
         while self.are_pending(since) {
-            tokio::time::sleep(DEPARTURE_POLL).await;
+            tokio::time::sleep(REVOCATION_POLL).await;
         }
     }
 
-    /// As [`Departures::wait`], for a thread that serves no clients.
+    /// As [`RevokedCalls::wait`], for a thread that serves no clients.
     pub(crate) fn wait_blocking(&self) {
         let since = Instant::now();
         while self.are_pending(since) {
-            std::thread::sleep(DEPARTURE_POLL);
+            std::thread::sleep(REVOCATION_POLL);
         }
     }
 
     /// Closes a connection that has lost its access.
     pub(crate) fn close(&self, clients: &Clients, client: &Client) {
-        client.blocked_call.depart(self);
+        client.blocked_call.mark_revoked(self);
         client.flags.revoked.set(true);
         clients.kill(client);
     }

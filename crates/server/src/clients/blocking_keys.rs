@@ -5,8 +5,8 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Mutex;
 
 use base::lock;
-use commands::blocking::Wait;
 use coordinator::Batch;
+use engine::blocking::Wait;
 
 use crate::clients::Clients;
 
@@ -24,7 +24,7 @@ impl Drop for Noted<'_> {
 }
 
 impl BlockingKeys {
-    /// Notes the keys of a batch that [blocks](Batch::blocks).
+    /// Records the keys of a batch that [blocks](Batch::blocks).
     pub(crate) fn note(&self, batch: &Batch) -> Noted<'_> {
         let (command, db, args) = batch.blocking_call();
         if let Some(wait) = Wait::of(command, &args) {

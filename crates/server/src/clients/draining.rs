@@ -1,6 +1,7 @@
 //! The first step of a shutdown: blocking pops get no further elements, and all other commands still run.
 //!
-//! A worker records or acknowledges a job with further commands after its pop, and may drop the job if these fail.
+//! Connections stay open for a while because of job queues: after popping a job, an application's worker sends further commands to record
+//! or acknowledge it, and may lose the job if these fail.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,7 +11,7 @@ use runtime::SystemClock;
 
 use super::Clients;
 
-/// Connections stay open for so long after the last pop.
+/// How long connections stay open after the last pop.
 const GRACE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
@@ -26,7 +27,7 @@ impl Draining {
         self.has_begun.load(Ordering::SeqCst)
     }
 
-    /// A blocking pop has returned an element, or may have as part of a batch.
+    /// Restarts the grace period. Call it when a blocking pop has returned an element, or when a batch contains a pop that may have.
     pub(crate) fn note_pop(&self) {
         let until = SystemClock.monotonic() + GRACE;
         self.until_ms
@@ -35,7 +36,7 @@ impl Draining {
 }
 
 impl Clients {
-    /// Withdraws all blocking pops, and waits for the end of the grace period. A pop in flight can extend it by as long again.
+    /// Withdraws all blocking pops, and waits for the end of the grace period. A pop in flight can double the wait.
     pub(crate) async fn drain(&self) {
         self.draining.has_begun.store(true, Ordering::SeqCst);
         let popping = || self.list().into_iter().filter(|it| it.blocked_call.pops());

@@ -1,9 +1,14 @@
 //! One budget for the buffers of all clients of a node: `maxmemory-clients`.
 //!
-//! Each client has an [`Account`] of its large buffers. When their sum exceeds the budget, the clients with the most are disconnected.
-//! A client whose write is in flight, or who is receiving the reply to one, is spared: the reply may be all that is left of what the
-//! write removed. So that such replies cannot pile up, further writes that return data wait while the node [is congested](Account::is_congested).
-//! A client is also spared while it reads any other large reply. So that those cannot pile up either, each [waits for room](Account::await_room).
+//! Each client has an [`Account`] of its large buffers. When their sum exceeds the budget, the clients with the largest buffers are
+//! evicted, which means disconnected. There are two exemptions.
+//!
+//! A client is exempt while its write is in flight or it is receiving the reply, because that reply may be the only copy of the data that
+//! the write removed. To keep such replies from piling up, further writes that return data wait while the node
+//! [is congested](Account::is_congested).
+//!
+//! A client is also exempt while it is receiving any other large reply. To bound these, each such reply first
+//! [waits for budget](Account::await_budget).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,12 +25,12 @@ use crate::clients::Client;
 /// Buffers count in multiples of this, rounded down, so that ordinary requests never touch the shared sum.
 const UNIT_BYTES: usize = 16 << 10;
 /// The smallest budget, as in Redis.
-const LEAST_BYTES: usize = 128 << 10;
-/// Unsent replies hold back no writes below this size, however small the budget is.
+const BUDGET_BYTES_MIN: usize = 128 << 10;
+/// Unsent replies below this total never delay writes, however small the budget is.
 const CONGESTED_BYTES: usize = 64 << 20;
-/// A client that has not read from the reply to its write for this long is no longer spared.
+/// A client that is receiving the reply to a write loses its exemption from eviction if it reads nothing for this long.
 pub(crate) const STALL: Duration = Duration::from_secs(10);
-/// The same for the large reply to a read.
+/// A client that is receiving the large reply to a read loses its exemption from eviction if it reads nothing for this long.
 const IDLE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
@@ -36,9 +41,9 @@ pub(crate) enum Buffer {
     Input,
     /// Commands since `MULTI`.
     Queued,
-    /// Replies that the socket has not taken.
+    /// Unsent replies.
     Output,
-    /// Messages, invalidations and `MONITOR` lines that wait for it.
+    /// Queued messages, invalidations and `MONITOR` lines.
     Pushes,
 }
 
@@ -49,13 +54,13 @@ pub(crate) enum Class {
     PubSub,
 }
 
-/// See the module.
+/// The total size of all clients' buffers, and its limits.
 #[derive(Debug, Default)]
 pub(crate) struct ClientMemory {
     used_bytes: AtomicUsize,
-    /// The part of it in [`Buffer::Output`].
+    /// The part of `used_bytes` in [`Buffer::Output`].
     output_bytes: AtomicUsize,
-    /// 0 for none.
+    /// The configured budget; 0 for no limit.
     limit_bytes: AtomicUsize,
     /// How far the resident memory is above five eighths of the process limit.
     shortage_bytes: AtomicUsize,
@@ -67,19 +72,19 @@ pub(crate) struct ClientMemory {
     evicting: Mutex<()>,
 }
 
-/// The part of one client in [`ClientMemory`].
+/// One client's share of [`ClientMemory`].
 #[derive(Debug)]
 pub(crate) struct Account {
     pub(super) memory: Arc<ClientMemory>,
     client: u64,
     bytes: [AtomicUsize; 4],
     awaits_write: AtomicBool,
-    /// Its output has a large reply.
+    /// The output contains a large reply.
     has_reply: AtomicBool,
     is_evicted: AtomicBool,
 }
 
-/// The budget for a value of `maxmemory-clients`. With 0, it follows from the limit of the process.
+/// The budget for a value of `maxmemory-clients`. With 0, it follows from `process_bytes`, the memory limit of the process.
 pub(crate) fn limit_bytes(setting: &str, maxmemory: usize, process_bytes: usize) -> usize {
     let bytes = match setting.strip_suffix('%') {
         Some(percent) => maxmemory / 100 * percent.parse().unwrap_or(0),
@@ -87,7 +92,7 @@ pub(crate) fn limit_bytes(setting: &str, maxmemory: usize, process_bytes: usize)
     };
     match bytes {
         0 => (process_bytes / 8).max((process_bytes / 4).min(1 << 30)),
-        bytes => bytes.max(LEAST_BYTES),
+        bytes => bytes.max(BUDGET_BYTES_MIN),
     }
 }
 
@@ -96,13 +101,13 @@ impl ClientMemory {
         self.used_bytes.load(Relaxed)
     }
 
-    /// The budget, of which up to three quarters give way to a shortage.
+    /// The effective budget, which shrinks by up to three quarters when the process is short of memory.
     pub(crate) fn limit_bytes(&self) -> usize {
         let limit = self.limit_bytes.load(Relaxed);
         limit - (self.shortage_bytes.load(Relaxed) / 2 * 3).min(limit / 4 * 3)
     }
 
-    /// Takes the resident memory and the limit of the process, 0 if it has none, and enforces the budget.
+    /// Records the resident memory, and enforces the budget. `process_bytes` is the limit of the process, 0 if it has none.
     pub(crate) fn note_resident(&self, bytes: usize, process_bytes: usize) {
         let shortage = match process_bytes {
             0 => 0,
@@ -121,7 +126,7 @@ impl ClientMemory {
         self.class_limits[class as usize].store(bytes.unwrap_or(0), Relaxed);
     }
 
-    /// The most output that may wait for one client.
+    /// The output limit for one client of this class, or `configured_bytes` if the class has none.
     #[inline]
     pub(crate) fn class_limit(&self, class: Class, configured_bytes: usize) -> usize {
         match self.class_limits[class as usize].load(Relaxed) {
@@ -144,7 +149,7 @@ impl ClientMemory {
         lock(&self.clients)
     }
 
-    /// Disconnects clients until the budget holds. Those who cannot be spared keep a quarter of it, whatever the others take.
+    /// Evicts clients until the budget holds. Evictable clients may keep a quarter of the budget, however much the exempt ones use.
     pub(crate) fn enforce(&self) {
         let limit = self.limit_bytes();
         if limit == 0 || self.used_bytes() <= limit {
@@ -192,7 +197,7 @@ fn is_spared(client: &Client) -> bool {
     };
     account.awaits_write.load(Relaxed) && !is_stalled()
         || is_reading(client)
-        || client.described().no_evict
+        || client.info().no_evict
 }
 
 fn is_reading(client: &Client) -> bool {
@@ -219,8 +224,8 @@ impl Account {
         }
     }
 
-    /// Only records it, for a caller that holds a lock of the client. Returns whether [`Account::enforce`] is due.
-    /// Calls for the same buffer must not overlap.
+    /// Records the size of a buffer without enforcing the budget, for a caller that holds a lock of the client. Returns whether
+    /// [`Account::enforce`] is due. Calls for the same buffer must not overlap.
     #[inline]
     pub(crate) fn record(&self, buffer: Buffer, bytes: usize) -> bool {
         let (known, bytes) = (&self.bytes[buffer as usize], bytes & !(UNIT_BYTES - 1));
@@ -253,7 +258,7 @@ impl Account {
         self.awaits_write.store(awaits, Relaxed);
     }
 
-    /// Whether the unsent replies of all clients exceed the budget, which only those of spared clients can do for long.
+    /// Whether the unsent replies of all clients exceed the budget. Only clients that are exempt from eviction can cause that for long.
     #[inline]
     pub(crate) fn is_congested(&self) -> bool {
         let bytes = self.memory.output_bytes.load(Relaxed);
@@ -275,8 +280,9 @@ impl Account {
         }
     }
 
-    /// Whether a reply of that size fits into the budget beside those that other clients are reading. One reply always does.
-    pub(crate) fn has_room(&self, bytes: usize) -> bool {
+    /// Whether a reply of `bytes` fits into the budget together with the large replies that other clients are receiving. If there are none,
+    /// a reply of any size fits.
+    pub(crate) fn fits_budget(&self, bytes: usize) -> bool {
         let (memory, limit) = (&self.memory, self.memory.limit_bytes());
         if bytes <= GRANTED_BYTES || limit == 0 || memory.used_bytes() + bytes <= limit {
             return true;
@@ -291,9 +297,9 @@ impl Account {
         read_bytes == 0 || read_bytes + bytes <= limit
     }
 
-    /// Waits until it [has room](Account::has_room), or returns false at that time.
-    pub(crate) async fn await_room(&self, bytes: usize, until: Instant) -> bool {
-        while !self.has_room(bytes) {
+    /// Waits until a reply of `bytes` [fits the budget](Account::fits_budget). Returns false if it still does not at `until`.
+    pub(crate) async fn await_budget(&self, bytes: usize, until: Instant) -> bool {
+        while !self.fits_budget(bytes) {
             if Instant::now() >= until {
                 return false;
             }
@@ -302,7 +308,7 @@ impl Account {
         true
     }
 
-    /// The output that the socket has not taken, unless it may hold the reply to a write.
+    /// The size of the unsent output, or 0 if it may hold the reply to a write.
     pub(crate) fn droppable_bytes(&self) -> usize {
         match self.awaits_write.load(Relaxed) {
             true => 0,
@@ -347,7 +353,7 @@ mod tests {
             let limit = limit_bytes(setting, maxmemory * MIB, process * MIB);
             assert_eq!(limit / MIB, expected, "{setting}");
         }
-        assert_eq!(limit_bytes("1", 0, 0), LEAST_BYTES);
+        assert_eq!(limit_bytes("1", 0, 0), BUDGET_BYTES_MIN);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE: for a while commands, or those that write, are not taken. [`coordinator::pause`] keeps the nodes in step.
+//! `CLIENT PAUSE`: suspends all commands, or only writes, for a time. [`coordinator::pause`] synchronizes the nodes.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,17 +8,17 @@ use base::{Timestamp, lock};
 use coordinator::pause::{Mode, Pauses};
 use tokio::sync::Notify;
 
-/// See the module.
+/// The pause state of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
     pauses: Mutex<Pauses>,
-    /// Copies for sessions: until when commands that write wait, and until when all do, in milliseconds.
+    /// Lock-free copies for sessions: the end of the write pause and of the full pause, in Unix milliseconds.
     writes: AtomicU64,
     all: AtomicU64,
     changed: Notify,
 }
 
-/// What waits.
+/// The commands that are paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Paused {
     Nothing,
@@ -27,7 +27,7 @@ pub(crate) enum Paused {
 }
 
 impl Pause {
-    /// Changes the state, and has the paused clients check it again.
+    /// Changes the state, and wakes the paused clients to check it again.
     pub(crate) fn change<R>(&self, now: Timestamp, change: impl FnOnce(&mut Pauses) -> R) -> R {
         let mut pauses = lock(&self.pauses);
         let (before, result) = (self.until(), change(&mut pauses));
@@ -41,7 +41,7 @@ impl Pause {
         result
     }
 
-    /// Whether anything may wait; if so, `now` is asked for.
+    /// The commands that are paused now. Calls `now` only if a pause is set.
     #[inline]
     pub(crate) fn state(&self, now: impl FnOnce() -> Timestamp) -> Paused {
         let (writes, all) = self.until();
@@ -63,11 +63,12 @@ impl Pause {
         )
     }
 
-    /// Waits until it may be over.
+    /// Waits until the pause may be over. The caller must check again.
     pub(crate) async fn over(&self, now: Timestamp) {
         let ended = self.changed.notified();
         let (writes, all) = self.until();
-        // Those that wait for the one look again once the other is over.
+        // The write pause and the full pause may end at different times. Wake at the earlier one; a client that the other pause still
+        // affects then waits again.
         let ends = [writes, all].into_iter().filter(|end| *end > now.millis());
         let wait = ends.min().map_or(0, |end| end - now.millis());
         drop(tokio::time::timeout(Duration::from_millis(wait), ended).await);

@@ -18,26 +18,27 @@ const DENIED: &[u8] = b"-DENIED Piccolo is in protected mode: it listens on a no
     only local clients. Set redis.password (--requirepass), or set redis.bind_host to 127.0.0.1. On a trusted network, you can \
     turn redis.protected_mode off (--protected-mode no).\r\n";
 
-/// The ways to the cores of a node.
+/// The channels to the cores of a node.
 pub(crate) type Cores = Vec<UnboundedSender<Arrival>>;
 
 /// A connection that a core is to serve from now on.
 pub(crate) enum Arrival {
-    /// It was just accepted, as the connection of that number.
+    /// A newly accepted connection, with its sequence number.
     New(Accepted, usize, OwnedSemaphorePermit),
-    /// It comes from this process; see [`Loader`](crate::Loader).
+    /// A connection from the in-process importer with which a new node loads the data of a Redis.
     Loader(Accepted),
-    /// Another core served it before.
+    /// A connection that another core served before.
     Moved(Box<Moving>),
 }
 
-/// See the module.
+/// Starts a task for each connection that arrives at one core.
 pub(crate) struct Acceptor {
     server: Rc<CoreServer>,
     cores: Cores,
     outbox: Rc<Outbox>,
-    /// See [`Stream::handshake`].
-    handshake_turn: Semaphore,
+    /// The single permit that this core's TLS handshakes share. It lets only one of them proceed per round of the event loop, so that a
+    /// storm of connections cannot delay heartbeats and other clients.
+    handshake_permit: Semaphore,
 }
 
 impl Acceptor {
@@ -46,11 +47,11 @@ impl Acceptor {
             outbox: Outbox::start(Rc::clone(&server)),
             server,
             cores,
-            handshake_turn: Semaphore::new(1),
+            handshake_permit: Semaphore::new(1),
         })
     }
 
-    /// Serves a connection that was accepted, or sends its client the reason why not.
+    /// Serves an accepted connection, or refuses it with an error reply.
     pub(crate) fn start(
         self: &Rc<Self>,
         accepted: Accepted,
@@ -92,7 +93,7 @@ impl Acceptor {
         }
     }
 
-    /// Serves the importer of this process, which neither needs a password nor counts on `maxclients`.
+    /// Serves the importer of this process, which needs no password and is not limited by `maxclients`.
     pub(crate) fn start_loader(self: &Rc<Self>, accepted: Accepted) {
         let (shared, address) = (&self.server.shared, accepted.address);
         let stream = match accepted.stream.attach() {
@@ -111,7 +112,7 @@ impl Acceptor {
         let mut session = Session::new(Arc::clone(shared), client, Arc::clone(&self.server.stats));
         session.detect_origin();
         session.state.access.waive_password();
-        // Its `WAITAOF` must cover the writes of its other connections.
+        // The importer's `WAITAOF` must cover the writes of its other connections.
         let shards = 0..shared.store().shards() as u32;
         session.state.written.extend(shards.map(ShardId));
         self.serve(Connection::new(
@@ -127,7 +128,7 @@ impl Acceptor {
         tokio::select! {
             biased;
             () = client.killed() => {}
-            outcome = stream.handshake(&self.handshake_turn) => match outcome {
+            outcome = stream.handshake(&self.handshake_permit) => match outcome {
                 Ok(()) => return self.serve(Connection::new(stream, number, session)),
                 Err(error) => self.server.shared.audit.handshake_failed(client.address, &error),
             },
@@ -135,7 +136,9 @@ impl Acceptor {
         self.server.shared.clients.remove(client.id);
     }
 
-    /// `permit` accounts for the open file. A TLS client may stall, so it must not hold one of the listener's.
+    /// Sends the error `why` and closes the connection. `permit` is one of the listener's, which limit the open files of connections that
+    /// are not admitted yet. A TLS client may stall its handshake, so its refusal takes a `tls_refusals` permit and frees the listener's
+    /// permit. If there is none left, the connection is closed without the error.
     fn refuse(
         self: &Rc<Self>,
         stream: Stream,
@@ -151,7 +154,7 @@ impl Acceptor {
         }
         let acceptor = Rc::clone(self);
         tokio::task::spawn_local(async move {
-            if let Err(error) = stream.refuse(why, &acceptor.handshake_turn).await {
+            if let Err(error) = stream.refuse(why, &acceptor.handshake_permit).await {
                 tracing::debug!(%error, "cannot send a refused client the reason");
             }
             drop(permit);
@@ -179,7 +182,7 @@ impl Acceptor {
                 Some(moving) => {
                     let target =
                         &acceptor.cores[acceptor.server.shared.placement.core_of(moving.number)];
-                    // The other end goes only when the node stops.
+                    // The receiver is dropped only when the node stops.
                     target.send(Arrival::Moved(Box::new(moving))).is_ok()
                 }
             };

@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use tokio::time::timeout;
 
 use super::Serving;
@@ -11,7 +11,7 @@ use crate::session::export::Export;
 
 /// A client that reads nothing for this long is disconnected, which releases the snapshot files.
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// How often the connection is marked as active, so that the `timeout` setting spares it.
+/// How often the connection is marked as active, so that the `timeout` setting does not close it.
 const ACTIVE_EVERY: Duration = Duration::from_millis(500);
 
 impl Serving<'_, '_, '_> {

@@ -1,7 +1,7 @@
 //! Collects the short replies of a core's connections, and sends them with one system call. See ADR 45.
 //!
-//! Invariant: a connection that has queued replies only reads its socket until it calls [`Sender::settle`]. So its replies stay in
-//! order, and the socket stays open while the outbox has its descriptor.
+//! Invariant: after a connection has queued replies, it neither writes to nor closes its socket until they are sent or it calls
+//! [`Sender::settle`]. So its replies stay in order, and the socket stays open while the outbox has its descriptor.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -13,13 +13,13 @@ use platform::{Outgoing, SendRing};
 
 use crate::shared::CoreServer;
 
-/// Beside longer replies, a system call costs little.
+/// Longer replies bypass the outbox: a system call costs little in comparison.
 const SHORT_BYTES: usize = 4 << 10;
 
-/// See the module.
+/// The queued replies of one core's connections.
 pub(crate) struct Outbox {
     server: Rc<CoreServer>,
-    /// Without one, connections send their replies themselves.
+    /// Without io_uring, connections send their replies themselves.
     ring: RefCell<Option<SendRing>>,
     queued: RefCell<Vec<Outgoing<Rc<Receipt>>>>,
     /// Whether a connection has replied since [`Outbox::run`] last ran.
@@ -27,7 +27,7 @@ pub(crate) struct Outbox {
     task: RefCell<Waker>,
 }
 
-/// What has become of one connection's replies.
+/// The send status of one connection's replies.
 struct Receipt {
     state: Cell<State>,
     unsent: Cell<Vec<u8>>,
@@ -43,7 +43,7 @@ enum State {
 }
 
 impl Outbox {
-    /// Call it on the core's thread.
+    /// Creates the outbox and spawns its task. Call it on the core's thread.
     pub(crate) fn start(server: Rc<CoreServer>) -> Rc<Outbox> {
         let ring = server.shared.config.io_uring.then(SendRing::new);
         if let (Some(Err(error)), 0) = (&ring, server.core.index()) {
@@ -60,7 +60,7 @@ impl Outbox {
         outbox
     }
 
-    /// Flushes whenever it is woken, which is after the tasks that were ready before.
+    /// Flushes whenever this task is woken. It runs after the tasks that were ready before it.
     async fn run(self: Rc<Self>) {
         self.task.replace(own_waker().await);
         poll_fn(|_| {
@@ -118,14 +118,15 @@ pub(super) struct Sender<'o> {
 }
 
 impl Sender<'_> {
-    /// Takes the replies, unless the connection had better send them itself.
+    /// Queues the replies. Returns false if the connection should send them itself.
     #[inline(always)]
     pub(super) fn queue(&self, socket: RawFd, replies: &mut Vec<u8>) -> bool {
         let outbox = self.outbox;
         if replies.len() > SHORT_BYTES || outbox.ring.borrow().is_none() {
             return false;
         }
-        // The first one of a wake-up may be the only one, and must not wait.
+        // The first reply since the outbox's task last ran may be the only one, so its connection sends it directly, without delay. Later
+        // replies are queued until that task runs.
         if !outbox.is_collecting.replace(true) {
             outbox.task.borrow().wake_by_ref();
             return false;
@@ -144,19 +145,20 @@ impl Sender<'_> {
         true
     }
 
-    /// Whether the socket has taken all replies that were queued.
+    /// Whether the socket has accepted all replies that were queued.
     #[inline]
     pub(super) fn is_settled(&self) -> bool {
         self.receipt.state.get() == State::Sent
     }
 
-    /// Whether it has refused some. The connection's task is woken then.
+    /// Whether the outbox has tried to send the queued replies, and the socket has not accepted all of them. The outbox wakes the
+    /// connection's task when that happens.
     #[inline]
     pub(super) fn has_unsent(&self) -> bool {
         self.receipt.state.get() == State::Returned
     }
 
-    /// Sends the queued replies now, and returns what the socket has not taken.
+    /// Sends the queued replies now, and returns the bytes that the socket has not accepted.
     pub(super) fn settle(&self) -> Vec<u8> {
         if self.receipt.state.get() == State::Queued {
             self.outbox.flush();

@@ -1,32 +1,33 @@
-//! Carries out the [`Step`]s of a session.
+//! Executes the [`Step`]s that a session returns to its connection.
 
 use std::time::{Duration, Instant};
 
 use base::Clock;
 use base::spare::{Reservation, WAIT};
-use commands::Reply;
 use coordinator::{Batch, Refusal, refusals};
+use engine::Reply;
 use platform::Stopwatch;
 use runtime::SystemClock;
 
 use super::{CUT_OFF, End, KILLED, Next, Serving};
 use crate::ports::buffers::KEPT_BYTES;
-use crate::session::{Asked, Session, Step};
+use crate::session::{Deferred, Session, Step};
 
-/// A step that is done sooner is not worth a write of its own.
+/// If a step took at least this long, its replies are sent before more commands are dispatched. Those of a faster step are not worth a
+/// separate write.
 const SHORT_WAIT: Duration = Duration::from_micros(100);
 
 const UNANSWERED: End = End::Closed("the connection ended before the reply");
 
-/// The bytes of the input that have led to a step, and why its commands must not run.
-type Taken = (usize, Option<Refusal>);
+/// The number of input bytes that led to a step, and the refusal of its commands if they must not run.
+type Consumed = (usize, Option<Refusal>);
 
 impl Serving<'_, '_, '_> {
-    /// Any step but those that [`Serving::run`] carries out itself.
+    /// Executes any step that [`Serving::run`] does not handle itself.
     pub(super) async fn serve_step(
         &mut self,
         step: Step,
-        taken @ (consumed, refusal): Taken,
+        taken @ (consumed, refusal): Consumed,
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
@@ -37,20 +38,20 @@ impl Serving<'_, '_, '_> {
                     .await?;
             }
             Step::Confirm => {
-                let request = &self.input[self.taken..][..consumed];
+                let request = &self.input[self.consumed_bytes..][..consumed];
                 if !Box::pin(session.confirm(request, output, self.server)).await {
-                    return Ok(Next::Take);
+                    return Ok(Next::Dispatch);
                 }
                 self.consume(consumed);
             }
-            Step::Ask(asked) => {
-                let (request, from) = self.take_taken(consumed);
-                self.serve_asked(asked, (&request[from..], refusal), session, output)
+            Step::Defer(deferred) => {
+                let (request, from) = self.take_request(consumed);
+                self.serve_deferred(deferred, (&request[from..], refusal), session, output)
                     .await?;
                 self.server.buffers.give(request);
             }
             Step::Publish(publications) => {
-                let (request, from) = self.take_taken(consumed);
+                let (request, from) = self.take_request(consumed);
                 let counts = match refusal {
                     Some(refusal) => Err(refusal),
                     None => self.server.publish(&publications).await,
@@ -71,9 +72,9 @@ impl Serving<'_, '_, '_> {
                             session.state.abort();
                         }
                     }
-                    Step::AwaitRoom { bytes, until } => {
+                    Step::AwaitBudget { bytes, until } => {
                         self.flush(session, output).await?;
-                        Box::pin(self.client.account.await_room(bytes, until)).await;
+                        Box::pin(self.client.account.await_budget(bytes, until)).await;
                     }
                     Step::Pause => {
                         self.flush(session, output).await?;
@@ -84,7 +85,7 @@ impl Serving<'_, '_, '_> {
                     }
                     _ => {}
                 }
-                return Ok(Next::Take);
+                return Ok(Next::Dispatch);
             }
         }
         if let Some(why) = session.replies.closing {
@@ -94,31 +95,32 @@ impl Serving<'_, '_, '_> {
         Ok(self.after_wait(session, since))
     }
 
-    /// A client that shares its connection never stops sending, so neither replies nor messages may wait for the end of its input.
+    /// Chooses the next action after a step that began at `since` and had to wait. After a long wait, the replies are sent even if more
+    /// input is buffered: a multiplexing client never stops sending, so its replies and messages must not wait for the end of its input.
     #[inline]
     fn after_wait(&self, session: &Session, since: Stopwatch) -> Next {
         if self.input.is_empty() {
             Next::Read
         } else if session.state.fence.is_raised() || session.state.hang_up.is_set() {
-            Next::Take
+            Next::Dispatch
         } else if self.has_new_input {
             Next::Read
         } else if since.elapsed() >= SHORT_WAIT {
-            Next::SendAndTake
+            Next::SendAndDispatch
         } else {
-            Next::Take
+            Next::Dispatch
         }
     }
 
-    /// [`Step::Submit`].
+    /// Executes [`Step::Submit`]: submits the batch, and appends its replies.
     pub(super) async fn serve_batch(
         &mut self,
         mut batch: Box<Batch>,
-        (consumed, refusal): Taken,
+        (consumed, refusal): Consumed,
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<Next, End> {
-        let (server, (taken, from)) = (self.server, self.take_taken(consumed));
+        let (server, (taken, from)) = (self.server, self.take_request(consumed));
         let (request, mut must_submit) = (&taken[from..], refusal.is_none());
         let mut reserved = Reservation::default();
         if let Some(refusal) = refusal {
@@ -131,7 +133,7 @@ impl Serving<'_, '_, '_> {
                 &server.shared.store().spare,
                 &mut reserved,
             ) {
-                must_submit = Box::pin(self.hold_back(&mut batch, &mut reserved)).await;
+                must_submit = Box::pin(self.await_admission(&mut batch, &mut reserved)).await;
             }
         }
         if must_submit && let Some((shard, commands)) = batch.take_writes() {
@@ -147,7 +149,8 @@ impl Serving<'_, '_, '_> {
         }
         drop(reserved);
         if self.client.account.shares_output() && !batch.may_write() {
-            session.replies.lacks_room = !Box::pin(self.await_room(batch.reply_bytes())).await;
+            session.replies.is_over_budget =
+                !Box::pin(self.await_budget(batch.reply_bytes())).await;
         }
         while let Some(rest) = session.answer(batch, request, output, server) {
             batch = rest;
@@ -159,15 +162,16 @@ impl Serving<'_, '_, '_> {
         if let Some(why) = session.replies.closing {
             return Err(self.close_after(output, why).await);
         }
-        if let Some(returned) = session.take_returned() {
+        if let Some(returned) = session.take_unexecuted() {
             self.input
-                .splice(..std::mem::take(&mut self.taken), returned);
+                .splice(..std::mem::take(&mut self.consumed_bytes), returned);
         }
         server.buffers.give(taken);
         Ok(self.after_wait(session, session.calls.began))
     }
 
-    /// Sends the replies of a batch that has paused, and submits its other commands.
+    /// Continues a batch that stopped early because its replies were large: sends those replies, and submits `rest`, the remaining
+    /// commands.
     async fn resume(
         &mut self,
         rest: &mut Batch,
@@ -175,30 +179,34 @@ impl Serving<'_, '_, '_> {
         session: &Session,
         output: &mut Vec<u8>,
     ) -> Result<(), End> {
-        self.flush(session, output).await?;
+        match self.flush(session, output).await {
+            // A client may send a pipeline and close without reading. Its writes still run.
+            Err(End::Lost(_)) if rest.may_write() => output.clear(),
+            flushed => flushed?,
+        }
         output.shrink_to(KEPT_BYTES);
         if self.client.flags.killed.get() {
             return Err(self.close_after(&[], KILLED).await);
         }
         let mut reserved = Reservation::default();
-        if !rest.may_write() || self.hold_back(rest, &mut reserved).await {
+        if !rest.may_write() || self.await_admission(rest, &mut reserved).await {
             self.submit(rest, session, request).await;
         }
         Ok(())
     }
 
-    /// [`Step::Wait`].
+    /// Executes [`Step::Wait`]: blocks the client, and appends the reply.
     async fn serve_blocking(
         &mut self,
         (mut batch, timeout): (Box<Batch>, Option<Duration>),
-        (consumed, refusal): Taken,
+        (consumed, refusal): Consumed,
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<(), End> {
-        let (server, (taken, from)) = (self.server, self.take_taken(consumed));
+        let (server, (taken, from)) = (self.server, self.take_request(consumed));
         let is_alone = self.begins_pipeline && output.is_empty();
         self.flush(session, output).await?;
-        // Thousands may wait for long: they hold no buffers meanwhile.
+        // Thousands of clients may block for a long time, so they release their buffers.
         server.buffers.give(std::mem::take(output));
         let request = taken[from..].to_vec();
         server.buffers.give(taken);
@@ -222,75 +230,80 @@ impl Serving<'_, '_, '_> {
         Ok(())
     }
 
-    /// [`Step::Ask`].
-    async fn serve_asked(
+    /// Executes [`Step::Defer`]: awaits the deferred command, and appends its reply.
+    async fn serve_deferred(
         &mut self,
-        asked: Asked,
+        deferred: Deferred,
         (request, refusal): (&[u8], Option<Refusal>),
         session: &mut Session,
         output: &mut Vec<u8>,
     ) -> Result<(), End> {
-        // The futures are boxed, or every idle connection would have room for the largest of them.
+        // The futures are boxed, or every idle connection would be as large as the largest of them.
         let server = self.server;
-        let reply = match asked {
-            // Its commands on data may have run.
-            Asked::Exec(_) if refusal.is_some() => {
+        let reply = match deferred {
+            // The transaction's data commands may have run, so an error reply would be wrong.
+            Deferred::Exec(_) if refusal.is_some() => {
                 return Err(self.close_after(output, CUT_OFF).await);
             }
             _ if let Some(refusal) = refusal => refusals::reply(refusal),
-            Asked::Export(export) => {
+            Deferred::Export(export) => {
                 let Some(reply) = Box::pin(self.export(export, std::mem::take(output))).await?
                 else {
-                    session.answer_asked(&Reply::Ok, request, output);
+                    session.answer_deferred(&Reply::Ok, request, output);
                     return Err(End::Closed("its RDB transfer ended"));
                 };
                 reply
             }
-            Asked::FanOut(call) => {
+            Deferred::FanOut(call) => {
                 let scans = (&server.shared.scans, SystemClock.monotonic());
                 Box::pin(call.run(&*server.core, &server.pool, &mut session.state, scans)).await
             }
-            Asked::Sentinel(lookup) => {
-                let reply = Box::pin(lookup.carry_out(server)).await;
-                if session.is_turned_away(&reply) {
+            Deferred::Sentinel(lookup) => {
+                let reply = Box::pin(lookup.execute(server)).await;
+                if session.closes_on_lookup(&reply) {
                     return Err(self.close_after(output, CUT_OFF).await);
                 }
                 reply
             }
-            Asked::Replicas(_) => {
+            Deferred::Replicas(_) => {
                 self.flush(session, output).await?;
                 let blocked_in = session.block_in_last_command();
                 let reply = self
-                    .block_on(Box::pin(asked.carry_out(server)), session)
+                    .block_on(Box::pin(deferred.execute(server)), session)
                     .await?;
                 drop(blocked_in);
                 session.calls.has_waited();
                 reply.ok_or(UNANSWERED)?
             }
-            Asked::Shutdown(_) => {
+            Deferred::Shutdown(_) => {
                 self.try_flush(output).await?;
-                let reply = Box::pin(asked.carry_out(server)).await;
+                let reply = Box::pin(deferred.execute(server)).await;
                 (reply != Reply::Ok).then_some(reply).ok_or(UNANSWERED)?
             }
-            Asked::Search(ref search) => {
+            Deferred::Search(ref search) => {
                 let can_repeat = search.can_repeat();
-                let reply = Box::pin(asked.carry_out(server)).await;
-                let has_room = Box::pin(self.await_room(reply.size_bytes())).await;
-                session.replies.lacks_room = can_repeat && !has_room;
+                let reply = Box::pin(deferred.execute(server)).await;
+                let fits_budget = Box::pin(self.await_budget(reply.size_bytes())).await;
+                session.replies.is_over_budget = can_repeat && !fits_budget;
                 reply
             }
-            _ => Box::pin(session.carry_out(asked, server)).await,
+            _ => Box::pin(session.execute(deferred, server)).await,
         };
-        session.answer_asked(&reply, request, output);
+        session.answer_deferred(&reply, request, output);
         Ok(())
     }
 
-    /// Lets other clients read their large replies before one that is in memory already. Returns whether it has room.
-    async fn await_room(&self, bytes: usize) -> bool {
-        (self.client.account.await_room(bytes, Instant::now() + WAIT)).await
+    /// Waits until a reply that is already in memory fits `maxmemory-clients`, the budget of all clients. Returns false on a timeout.
+    async fn await_budget(&self, bytes: usize) -> bool {
+        (self
+            .client
+            .account
+            .await_budget(bytes, Instant::now() + WAIT))
+        .await
     }
 
-    /// [`Step::Join`].
+    /// Executes [`Step::Join`]: blocks a client that is about to subscribe until this node receives published messages and has caught up
+    /// with the log.
     async fn join(
         &mut self,
         with_events: bool,

@@ -1,5 +1,7 @@
-//! A connection whose client waits for a key, for replicas, or for the end of a pause. Nothing that it sends is looked at meanwhile, but that it
-//! hangs up must be noticed: nothing may be taken for who has gone.
+//! A connection whose client waits for a reply, a key, replicas, or the end of a pause.
+//!
+//! Further input is buffered but not parsed meanwhile. A hang-up must still be detected, so that no element is popped for a client that is
+//! gone.
 
 use std::future::{Future, poll_fn};
 use std::io;
@@ -15,30 +17,32 @@ use crate::clients::Client;
 use crate::clients::memory::{Buffer, STALL};
 use crate::session::Session;
 
-/// So much is read of what comes behind a command that waits. What fits neither here nor into the buffer of the socket
-/// hides that the client has hung up: TCP tells that only after the last byte.
-const BEHIND_BYTES: usize = 1 << 20;
-/// With more than that behind it, whether the client is still there is looked at this often.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The most input that is buffered behind a waiting command. If a client sends more than this and the socket's buffer hold together, its
+/// hang-up goes unnoticed, because TCP reports a close only after the last byte.
+const READ_AHEAD_BYTES: usize = 1 << 20;
+/// How often the socket is checked for a hang-up once that buffer is full.
+const FULL_BUFFER_POLL: Duration = Duration::from_millis(100);
 
 /// While a batch is in flight and further input waits, the socket is checked this often for a hang-up.
 const HANG_UP_POLL: Duration = Duration::from_millis(10);
 
-/// A write that is held back by congestion is refused after this time, by when clients that do not read are disconnected.
-const HELD_BACK: Duration = STALL.saturating_add(Duration::from_secs(5));
+/// A write that waits because the unsent replies of all clients exceed `maxmemory-clients` is refused after this time. The time exceeds
+/// `STALL`, so the clients that do not read their replies have been evicted by then.
+const BACKPRESSURE_TIMEOUT: Duration = STALL.saturating_add(Duration::from_secs(5));
 
-/// An invalidation for a blocked client waits this long for the reply, which it must follow if one entry caused both.
-const REPLY_FIRST: Duration = Duration::from_millis(50);
+/// How long a tracking invalidation for a blocked client is held back in case the blocked command's reply arrives. If one log entry caused
+/// both, the client must get the reply first.
+const INVALIDATION_DELAY: Duration = Duration::from_millis(50);
 
-/// What happens while a client waits.
+/// An event while a client waits.
 enum Event {
     /// The command has its answer, or the pause is over.
     Answered,
-    /// The connection is to end.
+    /// The client was killed.
     Killed,
-    /// Messages wait for the client.
+    /// Messages are queued for the client.
     Pushes,
-    /// It has sent something, or has hung up.
+    /// The client has sent input, or has hung up.
     Readable,
 }
 
@@ -53,7 +57,7 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// The result of `awaited`, unless the socket becomes readable first. Go on with [`Serving::watching`] then.
+    /// The result of `awaited`, or `None` if the socket becomes readable first. Continue with [`Serving::watching`] then.
     #[inline]
     pub(super) fn before_input<T>(
         &self,
@@ -65,7 +69,7 @@ impl Serving<'_, '_, '_> {
         })
     }
 
-    /// The result of `awaited`. Reports a hang-up meanwhile.
+    /// The result of `awaited`. If the client hangs up meanwhile, that is recorded in the coordinator's state of the session.
     pub(super) async fn watching<T>(
         &mut self,
         mut awaited: impl Future<Output = T> + Unpin,
@@ -75,25 +79,16 @@ impl Serving<'_, '_, '_> {
         tokio::select! {
             biased;
             result = &mut awaited => return result,
-            () = self.hung_up() => self.note_hang_up(session, request),
+            () = self.hung_up() => {
+                let clients = &self.server.shared.half_closed;
+                session.state.note_end_of_input(session.waited(), request, clients);
+            }
         }
         awaited.await
     }
 
-    /// A client that closes after a wait has given up, or has closed only its sending side.
-    fn note_hang_up(&mut self, session: &Session, request: &[u8]) {
-        let hang_up = &session.state.hang_up;
-        if session.has_waited() && !hang_up.is_set() {
-            self.half_closed = self.server.shared.half_closed.admit(request);
-            if self.half_closed.is_some() {
-                hang_up.set_late();
-            }
-        }
-        session.note_hang_up();
-    }
-
-    /// Reserves the memory for the copies of a batch with writes, in the log and in the keyspace. False if it must wait for that, or
-    /// because its replies could add to those that congest the node.
+    /// Reserves memory for the copies of a write batch in the log and in the keyspace. Returns false if the batch must wait: there is no
+    /// memory, or the batch may have large replies while the unsent replies of all clients exceed `maxmemory-clients`.
     #[inline]
     pub(super) fn admit(
         client: &Client,
@@ -105,16 +100,16 @@ impl Serving<'_, '_, '_> {
             && spare.reserve(reserved, 2 * batch.size_bytes())
     }
 
-    /// Waits until [`Serving::admit`] succeeds. Returns false if it has refused the batch instead: the wait was too long, or
-    /// the client has hung up and may have sent its writes again.
-    pub(super) async fn hold_back(
+    /// Waits until [`Serving::admit`] succeeds. Refuses the batch and returns false if the wait times out, or if the client hangs up. Such
+    /// a client may have resent its writes on a new connection, so they must not run here too.
+    pub(super) async fn await_admission(
         &mut self,
         batch: &mut Batch,
         reserved: &mut Reservation,
     ) -> bool {
         let (client, held, spare) = (self.client, &*batch, &self.server.shared.store().spare);
         let timeout = if client.account.is_congested() {
-            HELD_BACK
+            BACKPRESSURE_TIMEOUT
         } else {
             WAIT
         };
@@ -126,7 +121,7 @@ impl Serving<'_, '_, '_> {
         let is_admitted = tokio::select! {
             biased;
             relieved = relieved => relieved.is_ok(),
-            () = self.given_up() => false,
+            () = self.hung_up_after_grace() => false,
         };
         if !is_admitted {
             batch.refuse_all(Refusal::Busy);
@@ -134,27 +129,31 @@ impl Serving<'_, '_, '_> {
         is_admitted
     }
 
-    /// As [`Session::await_login`]. A client that has hung up may have sent its writes again.
+    /// Waits until this node knows whether the client's password was still valid at its login ([`Session::await_login`]). Returns a refusal
+    /// if the commands must not run. That includes a client that hangs up: it may have resent its writes on a new connection, so they must
+    /// not run here too.
     pub(super) async fn await_login(&mut self, session: &Session) -> Option<Refusal> {
         tokio::select! {
             biased;
             refusal = session.await_login() => refusal,
-            () = self.given_up() => Some(Refusal::Unreachable),
+            () = self.hung_up_after_grace() => Some(Refusal::Unreachable),
         }
     }
 
-    /// As [`Session::prepare_searches`]. Returns false if the client has hung up, and may have sent its writes again.
+    /// Registers the `FT` searches of a transaction at the shards before `EXEC` ([`Session::prepare_searches`]). Returns false if the
+    /// client hangs up. It may have resent its transaction on a new connection, so that must not run here too.
     pub(super) async fn prepare_searches(&mut self, session: &mut Session) -> bool {
         let server = self.server;
         tokio::select! {
             biased;
             () = session.prepare_searches(server) => true,
-            () = self.given_up() => false,
+            () = self.hung_up_after_grace() => false,
         }
     }
 
-    /// As [`Serving::hung_up`], but not within a heartbeat: a client may send its commands and close at once.
-    async fn given_up(&mut self) {
+    /// As [`Serving::hung_up`], but waits one heartbeat interval first. A client may send its commands and close at once, and after only a
+    /// short wait those commands should still run.
+    async fn hung_up_after_grace(&mut self) {
         tokio::time::sleep(self.server.shared.store().config().heartbeat).await;
         self.hung_up().await;
     }
@@ -162,14 +161,14 @@ impl Serving<'_, '_, '_> {
     async fn hung_up(&mut self) {
         while matches!(self.stream.is_read_closed().await, Ok(false)) {
             tokio::time::sleep(HANG_UP_POLL).await;
-            // The end of the stream may be behind more than the socket's buffer holds.
-            if !matches!(self.read_behind().await, Ok(true)) {
+            // Keep reading: the close arrives only after all earlier input, which may not fit into the socket's buffer.
+            if !matches!(self.read_while_waiting().await, Ok(true)) {
                 return;
             }
         }
     }
 
-    /// Has the command wait; false if the connection ended before.
+    /// Runs a blocking command. Returns false if the connection ended before the reply.
     pub(super) async fn wait(
         &mut self,
         batch: &mut Batch,
@@ -191,7 +190,8 @@ impl Serving<'_, '_, '_> {
         Ok(match self.while_blocked(&mut waiting, session).await? {
             Some(has_reply) => has_reply,
             None => {
-                // A pop may be in flight, and the client may still be reading.
+                // The client has hung up or was killed. Cancel the command, but await its outcome: a pop may already be in flight, and a
+                // client that has closed only its sending side can still read the element.
                 client.kill();
                 waiting.await
             }
@@ -220,7 +220,7 @@ impl Serving<'_, '_, '_> {
         loop {
             let event = {
                 let mut pushed = pin!(listens.then(|| client.pushed()));
-                let mut news = pin!(self.has_news());
+                let mut socket = pin!(self.socket_event());
                 let event = poll_fn(|context| {
                     if let Poll::Ready(value) = Pin::new(&mut waiting).poll(context) {
                         outcome = Some(value);
@@ -231,7 +231,7 @@ impl Serving<'_, '_, '_> {
                     {
                         return Poll::Ready(Ok(Event::Pushes));
                     }
-                    news.as_mut().poll(context)
+                    socket.as_mut().poll(context)
                 });
                 event.await?
             };
@@ -243,7 +243,7 @@ impl Serving<'_, '_, '_> {
                     }
                     if session.tracked.is_some()
                         && let Ok(value) =
-                            Box::pin(tokio::time::timeout(REPLY_FIRST, &mut waiting)).await
+                            Box::pin(tokio::time::timeout(INVALIDATION_DELAY, &mut waiting)).await
                     {
                         client.keep_pushes();
                         return Ok(Some(value));
@@ -251,13 +251,13 @@ impl Serving<'_, '_, '_> {
                     let mut output = Vec::new();
                     client.take_pushes(&mut output);
                     if !self.send(&output).await? {
-                        // No reply can follow half a message.
+                        // The client was killed while a message may have been only partly written, so no reply can be sent after it.
                         return Err(io::ErrorKind::ConnectionAborted.into());
                     }
                 }
                 Event::Killed | Event::Pushes => return Ok(None),
                 Event::Readable => {
-                    if !self.read_behind().await? {
+                    if !self.read_while_waiting().await? {
                         return Ok(None);
                     }
                 }
@@ -265,7 +265,7 @@ impl Serving<'_, '_, '_> {
         }
     }
 
-    /// Waits until the load and a pause may be over; false if the connection ended before, and what the client has sent is not to run.
+    /// Waits until loading and any pause may be over. Returns false if the connection ended first; its pending commands must not run then.
     pub(super) async fn pause(&mut self) -> io::Result<bool> {
         let shared = &self.server.shared;
         let client = self.client;
@@ -277,28 +277,28 @@ impl Serving<'_, '_, '_> {
         });
         loop {
             let event = {
-                let mut news = pin!(self.has_news());
+                let mut socket = pin!(self.socket_event());
                 // A client that was disconnected meanwhile must not get to run its commands.
-                poll_fn(|context| match news.as_mut().poll(context) {
+                poll_fn(|context| match socket.as_mut().poll(context) {
                     Poll::Pending => over.as_mut().poll(context).map(|()| Ok(Event::Answered)),
-                    news => news,
+                    socket => socket,
                 })
                 .await?
             };
             match event {
                 Event::Answered => return Ok(true),
-                Event::Readable if self.read_behind().await? => {}
+                Event::Readable if self.read_while_waiting().await? => {}
                 _ => return Ok(false),
             }
         }
     }
 
-    /// Waits until there is something to read, or until the connection is to end.
-    async fn has_news(&mut self) -> io::Result<Event> {
-        let is_full = self.input.len() - self.taken >= BEHIND_BYTES;
+    /// Waits until the socket is readable or the client is killed.
+    async fn socket_event(&mut self) -> io::Result<Event> {
+        let is_full = self.input.len() - self.consumed_bytes >= READ_AHEAD_BYTES;
         let Serving { stream, killed, .. } = self;
-        // What is there to be read already is no news then.
-        let mut pause = pin!(is_full.then(|| tokio::time::sleep(LOOK_EVERY)));
+        // With a full buffer the socket stays readable, so poll it at intervals.
+        let mut pause = pin!(is_full.then(|| tokio::time::sleep(FULL_BUFFER_POLL)));
         poll_fn(|context| {
             if killed.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Ok(Event::Killed));
@@ -313,9 +313,9 @@ impl Serving<'_, '_, '_> {
         .await
     }
 
-    /// Reads what the client has sent behind its command; false if it has hung up.
-    async fn read_behind(&mut self) -> io::Result<bool> {
-        if self.input.len() - self.taken >= BEHIND_BYTES {
+    /// Buffers the input that follows the waiting command. Returns false if the client has hung up.
+    async fn read_while_waiting(&mut self) -> io::Result<bool> {
+        if self.input.len() - self.consumed_bytes >= READ_AHEAD_BYTES {
             return Ok(!self.stream.is_read_closed().await?);
         }
         self.read_arrived().await
@@ -335,13 +335,14 @@ impl Serving<'_, '_, '_> {
         }
         let read = poll_fn(|context| Poll::Ready(stream.read_now(context, input)));
         let mut read = read.await?;
-        // All of it joins the next batch. With slow commits, that size limits a client that sends in bulk.
+        // Read on while more has arrived, so that all of it joins the next batch. With slow commits, the batch size limits the throughput
+        // of a bulk loader.
         while let Some(bytes @ 1..) = &mut read
             && input.len() == input.capacity()
-            && input.len() < BEHIND_BYTES
+            && input.len() < READ_AHEAD_BYTES
         {
             input.reserve(input.len());
-            // If it has ended or is broken, the next read says so.
+            // The next read reports a closed or broken stream.
             match stream.try_read_buf(input) {
                 Ok(0) | Err(_) => break,
                 Ok(more) => *bytes += more,
@@ -351,7 +352,7 @@ impl Serving<'_, '_, '_> {
         server.stats.note_input(read.unwrap_or(0));
         self.client.note_read(read.unwrap_or(0));
         self.client.account.hold(Buffer::Input, input.len());
-        self.client.note_activity(server.shared.about_now());
+        self.client.note_activity(server.shared.coarse_now());
         Ok(read != Some(0))
     }
 }

@@ -1,6 +1,6 @@
-//! Keyspace events: what keys go through, published on the channels that Redis has for it; the messages in the log; and what scripts call.
+//! Passes the notifications of shards to their consumers: keyspace events, logged Pub/Sub messages, script calls and invalidations.
 //!
-//! They are delivered on each node to those who listen there, from what its own replicas apply, and from subscriptions to the
+//! Each node delivers to its own subscribers. The notifications come from the entries that its replicas apply, and from subscriptions to the
 //! other shards ([`runtime::Store::want_notices`]).
 
 use std::io::Write;
@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use base::{Slot, lock};
-use commands::messages::{ORDERED, SHARDED};
 use coordinator::cluster::Topology;
 use coordinator::pubsub::Delivered;
+use engine::messages::{ORDERED, SHARDED};
 use keyspace::{CLIENT_EVENT, Class, Classes, LOST, called_args};
-use runtime::{Heard, Store, Topics};
+use runtime::{EventRef, Store, Topics};
 
 use crate::messaging::pubsub::{Audience, Kind, Message, PubSub, is_gapless};
 use crate::settings::events::{
@@ -30,8 +30,7 @@ pub(crate) fn may_get_events(kind: Kind, name: &[u8]) -> bool {
     is_match(b"__key") || is_match(b"__subkey")
 }
 
-/// Publishes what is wanted and what scripts publish, shows what those call, and tells clients of changes to what they have
-/// read.
+/// Requests from the shards the notifications that this node's clients need, and publishes them.
 #[derive(Default)]
 pub(crate) struct KeyEvents {
     /// Weak, because the store holds the listener.
@@ -43,14 +42,14 @@ pub(crate) struct KeyEvents {
     pub(super) monitored: AtomicBool,
     /// Whether a client of this node subscribes to keyspace events.
     subscribed: AtomicBool,
-    /// Whether one subscribes to anything, or did a moment ago.
+    /// Whether this node needs Pub/Sub messages: one of its clients subscribes to any channel, or did a moment ago.
     wants_messages: AtomicBool,
-    /// Held while one of them changes, until the shards know.
+    /// Held while a flag changes, until the shards have been informed.
     changing: Mutex<()>,
 }
 
 impl KeyEvents {
-    /// Those of a store, of which nothing is wanted at first.
+    /// Starts with no notifications enabled.
     pub(crate) fn new(store: &Arc<Store>) -> Arc<KeyEvents> {
         let store = Arc::downgrade(store);
         Arc::new(KeyEvents {
@@ -59,19 +58,21 @@ impl KeyEvents {
         })
     }
 
-    /// Passes on what the shards report: events to `pubsub`, the calls of scripts to `called`, and all of one entry to `changed`.
+    /// Registers the listener for the shards' notifications. It passes keyspace events and messages to `pubsub`, and each command that a
+    /// script has called to `called`. While a client has tracking on, it also passes all notifications of a log entry together to
+    /// `changed`.
     pub(crate) fn listen(
         self: Arc<Self>,
         store: &Store,
         pubsub: Arc<PubSub>,
         topology: impl Fn() -> Option<Arc<Topology>> + Send + Sync + 'static,
-        called: impl Fn(&Heard<'_>) + Send + Sync + 'static,
-        changed: impl Fn(&[Heard<'_>]) + Send + Sync + 'static,
+        called: impl Fn(&EventRef<'_>) + Send + Sync + 'static,
+        changed: impl Fn(&[EventRef<'_>]) + Send + Sync + 'static,
     ) {
-        store.set_notice_listener(move |heard| {
-            self.publish(heard, &pubsub, topology().as_deref(), &called);
+        store.set_notice_listener(move |notifications| {
+            self.publish(notifications, &pubsub, topology().as_deref(), &called);
             if self.tracked.load(Ordering::Relaxed) {
-                changed(heard);
+                changed(notifications);
             }
         });
     }
@@ -86,7 +87,8 @@ impl KeyEvents {
         self.want();
     }
 
-    /// Sets one of the flags to what `is_needed` returns under the lock: others may change that meanwhile.
+    /// Sets a flag to the result of `is_needed`, and informs the shards if that changes it. `is_needed` is called under the `changing`
+    /// lock, so that a stale result cannot overwrite the newer one of another thread.
     pub(super) fn set(&self, flag: &AtomicBool, is_needed: impl FnOnce() -> bool) {
         let _changing = lock(&self.changing);
         let is_needed = is_needed();
@@ -95,7 +97,7 @@ impl KeyEvents {
         }
     }
 
-    /// Has messages, and the events of all shards, come to this node as long as a client subscribes to them.
+    /// Requests messages and the events of all shards for this node, as long as a client subscribes to them.
     pub(crate) fn follow_subscribers(&self, pubsub: &PubSub) {
         self.set(&self.subscribed, || pubsub.has_event_subscribers());
         let wants_messages = || {
@@ -131,21 +133,22 @@ impl KeyEvents {
 
     fn publish(
         &self,
-        heard: &[Heard<'_>],
+        notifications: &[EventRef<'_>],
         pubsub: &PubSub,
         topology: Option<&Topology>,
-        called: &impl Fn(&Heard<'_>),
+        called: &impl Fn(&EventRef<'_>),
     ) {
         let wanted = self.wanted();
         let mut channel = Vec::new();
-        let mut deliver = |kind: &str, heard: &Heard<'_>, name: &[u8], text: &[u8]| {
+        let mut deliver = |kind: &str, notification: &EventRef<'_>, name: &[u8], text: &[u8]| {
             channel.clear();
-            write!(channel, "__{kind}@{}__:", heard.db.number()).expect("memory takes all");
+            write!(channel, "__{kind}@{}__:", notification.db.number()).expect("memory takes all");
             channel.extend_from_slice(name);
-            let audience = match topology.is_none_or(|it| it.answers_for(Slot::of_key(heard.key))) {
-                true => Audience::All,
-                false => Audience::OutsideClusterPort,
-            };
+            let audience =
+                match topology.is_none_or(|it| it.answers_for(Slot::of_key(notification.key))) {
+                    true => Audience::All,
+                    false => Audience::OutsideClusterPort,
+                };
             let message = Message {
                 sharded: false,
                 channel: &channel,
@@ -154,20 +157,20 @@ impl KeyEvents {
             pubsub.delivery.deliver_one(message, audience);
         };
         let mut delivered = None;
-        for heard in heard {
-            if heard.class.contains(Class::Published) {
-                match heard.event {
+        for notification in notifications {
+            if notification.class.contains(Class::Published) {
+                match notification.event {
                     ORDERED => {
                         let Some(store) = self.store.upgrade() else {
                             return;
                         };
                         let delivered =
                             delivered.get_or_insert_with(|| Arc::new(Delivered::new(&store.calls)));
-                        let (delivered, tag) = (Arc::clone(delivered), heard.key.to_vec());
+                        let (delivered, tag) = (Arc::clone(delivered), notification.key.to_vec());
                         let done = move |counts: Vec<usize>| delivered.add(tag, counts.into_iter());
                         match self.wants_messages.load(Ordering::Relaxed) {
                             true => pubsub.delivery.deliver(
-                                &Message::all(heard.text),
+                                &Message::all(notification.text),
                                 Audience::All,
                                 done,
                             ),
@@ -176,42 +179,64 @@ impl KeyEvents {
                     }
                     LOST => pubsub.disconnect("messages", is_gapless),
                     event => {
-                        pubsub.deliver(Message::new(event == SHARDED, heard.key, heard.text));
+                        pubsub.deliver(Message::new(
+                            event == SHARDED,
+                            notification.key,
+                            notification.text,
+                        ));
                     }
                 }
                 continue;
             }
-            if heard.event == LOST && !wanted.classes().is_empty() {
+            if notification.event == LOST && !wanted.classes().is_empty() {
                 pubsub.disconnect("keyspace events", may_get_events);
             }
-            if heard.class.contains(Class::Called) {
-                if heard.event != CLIENT_EVENT {
-                    called(heard);
+            if notification.class.contains(Class::Called) {
+                if notification.event != CLIENT_EVENT {
+                    called(notification);
                 }
                 continue;
             }
-            if !wanted.classes().has_all(heard.class) {
+            if !wanted.classes().has_all(notification.class) {
                 continue;
             }
-            if heard.class.contains(Class::Fields) {
-                publish_fields(wanted, heard, |kind, name, text| {
-                    deliver(kind, heard, name, text);
+            if notification.class.contains(Class::Fields) {
+                publish_fields(wanted, notification, |kind, name, text| {
+                    deliver(kind, notification, name, text);
                 });
                 continue;
             }
             if wanted.has(BY_KEY) {
-                deliver("keyspace", heard, heard.key, heard.event.as_bytes());
+                deliver(
+                    "keyspace",
+                    notification,
+                    notification.key,
+                    notification.event.as_bytes(),
+                );
             }
             if wanted.has(BY_EVENT) {
-                deliver("keyevent", heard, heard.event.as_bytes(), heard.key);
+                deliver(
+                    "keyevent",
+                    notification,
+                    notification.event.as_bytes(),
+                    notification.key,
+                );
             }
         }
     }
 }
 
 /// Calls `deliver` with the channel's kind, the rest of its name and the message, for each subkey channel that is wanted.
-fn publish_fields(wanted: Wanted, heard: &Heard<'_>, mut deliver: impl FnMut(&str, &[u8], &[u8])) {
-    let (key, event, fields) = (heard.key, heard.event.as_bytes(), called_args(heard.text));
+fn publish_fields(
+    wanted: Wanted,
+    notification: &EventRef<'_>,
+    mut deliver: impl FnMut(&str, &[u8], &[u8]),
+) {
+    let (key, event, fields) = (
+        notification.key,
+        notification.event.as_bytes(),
+        called_args(notification.text),
+    );
     let sized = |name: &[u8]| [format!("{}:", name.len()).as_bytes(), name].concat();
     let list: Vec<_> = fields.iter().map(|field| sized(field)).collect();
     let list = list.join(&b',');

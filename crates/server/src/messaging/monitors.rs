@@ -1,6 +1,6 @@
-//! Clients that see every call: MONITOR.
+//! `MONITOR`: streams every command to the clients that ask for it.
 //!
-//! A node with monitors says so to the others every second. As long as they receive that, they broadcast their clients' calls.
+//! A node with monitors announces that every second. The other nodes broadcast their clients' commands while they receive announcements.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
@@ -10,33 +10,33 @@ use base::spare::Spare;
 use base::{Clock, Db, lock};
 use coordinator::message::Message;
 use keyspace::called_args;
-use runtime::{Heard, Store, SystemClock};
+use runtime::{EventRef, Store, SystemClock};
 
 use super::key_events::KeyEvents;
 use crate::clients::Client;
 use crate::stats::redacted::redacted;
 
-/// Calls are broadcast for so many seconds after the last request.
+/// Commands are broadcast for this many seconds after the last announcement.
 const REMOTE_SECONDS: u8 = 3;
-/// A longer line reaches other nodes without its last arguments: it shares their connections with the log. Near the memory
-/// limit, the monitors of this node get the truncated line too.
+/// A longer line is truncated before it is sent to other nodes, because Raft replication uses the same connections. If the process is near
+/// its memory limit, the monitors of this node get the truncated line too.
 const REMOTE_LINE_BYTES: usize = 64 << 10;
 const TRUNCATED: &str = " \"(truncated)\"\r\n";
 
-/// See the module.
+/// The `MONITOR` clients of a node.
 pub(crate) struct Monitors {
     events: Arc<KeyEvents>,
-    /// At most so many bytes wait for each.
+    /// The limit of queued bytes for each monitor.
     limit_bytes: usize,
     clients: Mutex<Vec<Arc<Client>>>,
-    /// Whether there are any: sessions look at this alone.
+    /// Whether this node has monitors. Sessions read it without the lock.
     any: AtomicBool,
-    /// For how many more seconds other nodes get the calls.
+    /// For how many more seconds this node broadcasts its clients' commands to the other nodes.
     remote: AtomicU8,
     spare: Spare,
 }
 
-/// A client sees the calls as long as this is there.
+/// A guard that keeps a client registered as a monitor.
 pub(crate) struct Monitoring {
     monitors: Arc<Monitors>,
     client: Arc<Client>,
@@ -64,28 +64,33 @@ impl Monitors {
         self.remote.load(Ordering::Relaxed) > 0
     }
 
-    /// Another node has monitors.
+    /// Records that another node has monitors.
     pub(crate) fn renew_remote(&self) {
         self.remote.store(REMOTE_SECONDS, Ordering::Relaxed);
     }
 
-    /// A second has passed. Returns whether this node has monitors.
+    /// Call it once a second. Returns whether this node has monitors.
     pub(crate) fn tick(&self) -> bool {
         let order = Ordering::Relaxed;
         let left = self.remote.load(order);
-        // If it was renewed meanwhile, that holds.
+        // Count down, unless `renew_remote` has reset the counter since it was loaded.
         self.remote
             .compare_exchange(left, left.saturating_sub(1), order, order)
             .unwrap_or_default();
         self.any.load(order)
     }
 
-    /// Shows a call that a replica on this node has applied for a script.
-    pub(crate) fn show_applied(&self, heard: &Heard<'_>) {
-        self.show(&called_args(heard.text), &"lua", heard.db, None);
+    /// Reports a command that a replica on this node has applied for a script.
+    pub(crate) fn show_applied(&self, notification: &EventRef<'_>) {
+        self.show(
+            &called_args(notification.text),
+            &"lua",
+            notification.db,
+            None,
+        );
     }
 
-    /// Shows a call to all of them. With `others`, also to the monitors of other nodes.
+    /// Reports a command to this node's monitors. With `others`, also to those of other nodes.
     pub(crate) fn show(
         &self,
         args: &[&[u8]],
@@ -106,10 +111,10 @@ impl Monitors {
             || self
                 .spare
                 .covers(4 * size_bytes * (1 + lock(&self.clients).len()));
-        let (mut fits, mut is_cut) = (line.len(), false);
+        let (mut fits, mut is_truncated) = (line.len(), false);
         for arg in redacted(args) {
-            is_cut = !is_whole && line.len() + arg.len() > REMOTE_LINE_BYTES;
-            if is_cut {
+            is_truncated = !is_whole && line.len() + arg.len() > REMOTE_LINE_BYTES;
+            if is_truncated {
                 break;
             }
             line.push_str(" \"");
@@ -120,7 +125,7 @@ impl Monitors {
             }
         }
         let is_long = fits < line.len();
-        line.push_str(if is_cut { TRUNCATED } else { "\r\n" });
+        line.push_str(if is_truncated { TRUNCATED } else { "\r\n" });
         self.push(line.as_bytes());
         if let Some(store) = others.filter(|_| self.any_remote()) {
             if is_long {
@@ -137,19 +142,19 @@ impl Monitors {
         }
     }
 
-    /// Changes who sees the calls.
+    /// Changes the list of monitors.
     fn change(&self, change: impl FnOnce(&mut Vec<Arc<Client>>)) {
         let mut clients = lock(&self.clients);
         change(&mut clients);
         let any = !clients.is_empty();
         self.any.store(any, Ordering::Relaxed);
-        // Under the lock, so that two who change it at once leave it as it is.
+        // Under the lock, so that concurrent changes leave the flag consistent with the list.
         self.events.set(&self.events.monitored, || any);
     }
 }
 
 impl Monitoring {
-    /// From now on the client sees all calls.
+    /// Registers the client as a monitor.
     pub(crate) fn begin(monitors: &Arc<Monitors>, client: Arc<Client>) -> Monitoring {
         client.flags.monitoring.set(true);
         let seen_by = Arc::clone(&client);
@@ -170,7 +175,7 @@ impl Drop for Monitoring {
     }
 }
 
-/// Appends what an inline command could say between quotes.
+/// Appends `arg`, escaped as in a quoted argument of an inline command.
 fn quote(arg: &[u8], line: &mut String) {
     for byte in arg {
         match byte {

@@ -1,9 +1,9 @@
 //! The subscriptions of this node's clients.
 //!
-//! Messages arrive as events of shard 0 ([`coordinator::pubsub`]). A subscriber who may have missed one is disconnected.
+//! Messages arrive as events of shard 0 ([`coordinator::pubsub`]). A subscriber that may have missed one is disconnected.
 //!
-//! Messages wait for their subscriber in his [`Client`], up to a limit; one who is too slow is hung up on. Expensive
-//! deliveries run on a thread of their own ([`delivery`]).
+//! Messages are queued in the subscriber's [`Client`], and a subscriber that exceeds the limit is disconnected. Expensive deliveries run on
+//! a separate thread ([`delivery`]).
 
 mod delivery;
 mod publisher;
@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError};
 
-use commands::{Reply, glob};
 use coordinator::message::{self, Message as ToPeers};
 pub(crate) use coordinator::message::{Published as Message, TopicKind as Kind};
 use coordinator::pubsub::Table;
+use engine::{Reply, glob};
 use runtime::Store;
 use tokio::sync::{Semaphore, oneshot};
 
@@ -28,20 +28,20 @@ use self::delivery::Delivery;
 pub(crate) use self::publisher::{Counts, Path, Publications, Publisher};
 use self::topics::Topics;
 
-/// What somebody wants to know of all nodes.
+/// A `PUBSUB` query, which covers all nodes.
 pub(crate) enum Query {
-    /// The channels that somebody listens to, those that match if there is a pattern.
+    /// The channels that have subscribers and match the pattern, if one is given.
     Names {
         kind: Kind,
         pattern: Option<Vec<u8>>,
     },
-    /// How many listen to each.
-    CountListeners { kind: Kind, names: Vec<Vec<u8>> },
-    /// How many patterns there are.
+    /// The number of subscribers of each channel.
+    CountSubscribers { kind: Kind, names: Vec<Vec<u8>> },
+    /// The number of distinct patterns.
     CountPatterns,
 }
 
-/// Everybody who listens on this node.
+/// All subscriptions on this node.
 pub(crate) struct PubSub {
     pub(crate) delivery: Arc<Delivery>,
     /// The sum of [`subscription_bytes`].
@@ -52,14 +52,16 @@ pub(crate) struct PubSub {
     gapless: AtomicUsize,
     /// The number of [`Joining`] clients.
     joining: AtomicUsize,
-    /// The bytes of messages that this node may have in flight.
+    /// The *publish window*: one permit for each byte of published messages that this node may have in flight.
     window: Semaphore,
-    /// The same for messages that are batched with other commands. These may take long, so nobody waits for it.
+    /// A second window, for messages that share a batch with other commands. Such a batch may take long, so publishers never wait for this
+    /// window: if it is full, the messages are published separately.
     batched_window: Arc<Semaphore>,
 }
 
-/// Whether a subscription waits for the node to catch up, and ends at a gap. Those to Sentinel's events and to invalidations
-/// do not: the node itself sends these, also while it is cut off.
+/// Whether a subscription is *gapless*: it is confirmed only once the node has caught up with the log, and its client is disconnected if
+/// the node may have missed a message. All subscriptions are, except those to Sentinel's event channels and to the invalidation channel.
+/// The node produces those messages itself, even while it is cut off from the cluster.
 pub(crate) fn is_gapless(kind: Kind, name: &[u8]) -> bool {
     let is_of_node = match name {
         [b'+' | b'-', event @ ..] => matches!(
@@ -77,7 +79,7 @@ pub(crate) fn is_gapless(kind: Kind, name: &[u8]) -> bool {
     kind != Kind::Channel || !is_of_node
 }
 
-/// Has the node receive what a client is about to subscribe to.
+/// A guard that makes the node receive messages while a client is about to subscribe.
 pub(crate) struct Joining {
     all: Arc<PubSub>,
     pub(crate) with_events: bool,
@@ -96,7 +98,7 @@ pub(crate) fn subscription_bytes(name: &[u8]) -> usize {
 }
 
 impl PubSub {
-    /// At most so many bytes of messages wait for one subscriber.
+    /// `limit_bytes` is the limit of queued messages for one subscriber.
     pub(crate) fn new(limit_bytes: usize) -> PubSub {
         PubSub {
             delivery: Arc::new(Delivery::new(limit_bytes)),
@@ -119,7 +121,7 @@ impl PubSub {
         }
     }
 
-    /// The encoded [`Table`] of this node.
+    /// The encoded [`Table`] of this node: the number of subscribers of each channel and pattern.
     pub(crate) fn table(&self) -> Option<Vec<u8>> {
         let topics = &*self.delivery.topics();
         let rows = |kind| {
@@ -130,10 +132,10 @@ impl PubSub {
         Table::encode(Kind::ALL.into_iter().flat_map(rows))
     }
 
-    /// Call it once a second.
+    /// Announces again to the other nodes whether this node has subscribers. Call it once a second.
     pub(crate) fn tick(&self, store: &Store) {
         store.calls.renew_table(|| self.table());
-        store.calls.tick_listeners(store.format(), || {
+        store.calls.tick_listeners(|| {
             let is_wanted = self.joining.load(Ordering::SeqCst) > 0 || self.memory_bytes() > 0;
             (is_wanted, self.gapless.load(Ordering::Relaxed) > 0)
         });
@@ -166,7 +168,7 @@ impl PubSub {
         self.memory_bytes.load(Ordering::Relaxed)
     }
 
-    /// What one client listens to, at first nothing.
+    /// An empty set of subscriptions for `client`.
     pub(crate) fn subscriptions(self: &Arc<Self>, client: Arc<Client>) -> Subscriptions {
         Subscriptions {
             all: Arc::clone(self),
@@ -180,7 +182,7 @@ impl PubSub {
         self.delivery.deliver_one(message, Audience::All);
     }
 
-    /// The same for several, in order. Resolves to the number of receivers of each.
+    /// Delivers several messages on this node, in order. Resolves to the number of receivers of each.
     fn deliver_all(&self, messages: &[Message<'_>]) -> oneshot::Receiver<Vec<usize>> {
         let (done, counts) = oneshot::channel();
         // The publisher may have gone.
@@ -189,18 +191,7 @@ impl PubSub {
         counts
     }
 
-    /// The same for a caller that cannot wait, before format 3. If the delivery is queued, the patterns are also matched here.
-    pub(crate) fn deliver_and_count(&self, messages: &[Message<'_>]) -> Vec<usize> {
-        let count = |_| {
-            messages
-                .iter()
-                .map(|it| self.delivery.matches(*it).1)
-                .collect()
-        };
-        self.deliver_all(messages).try_recv().unwrap_or_else(count)
-    }
-
-    /// The channels of that kind to which somebody listens on this node, except those that are known not to match the pattern.
+    /// The names of this kind with subscribers on this node, except those that are known not to match the pattern.
     pub(crate) fn names(&self, kind: Kind, pattern: Option<&[u8]>) -> BTreeSet<Vec<u8>> {
         let topics = self.delivery.topics();
         let names = topics.names(kind);
@@ -210,7 +201,7 @@ impl PubSub {
         matching.map(<[u8]>::to_vec).collect()
     }
 
-    /// Shows every client with each name of that kind to which it listens.
+    /// Calls `show` with the client and the name of each subscription of this kind.
     pub(crate) fn for_each_of(&self, kind: Kind, mut show: impl FnMut(&Arc<Client>, &[u8])) {
         let topics = self.delivery.topics();
         for name in topics.names(kind) {
@@ -219,22 +210,22 @@ impl PubSub {
         }
     }
 
-    /// How many listen to that on this node.
+    /// The number of subscribers of `name` on this node.
     pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
         self.delivery.topics().count(kind, name)
     }
 
-    /// How many channels or patterns of that kind there are on this node.
+    /// The number of distinct channels or patterns of this kind on this node.
     pub(crate) fn len(&self, kind: Kind) -> usize {
         self.delivery.topics().names(kind).count()
     }
 
     /// Answers a query for all nodes.
-    pub(crate) async fn find_out(&self, query: Query, store: &Store) -> Reply<'static> {
+    pub(crate) async fn query_cluster(&self, query: Query, store: &Store) -> Reply<'static> {
         let question = match &query {
             Query::Names { kind, pattern } => ToPeers::Names(*kind, pattern.as_deref()),
             Query::CountPatterns => ToPeers::Names(Kind::Pattern, None),
-            Query::CountListeners { kind, names } => {
+            Query::CountSubscribers { kind, names } => {
                 ToPeers::Counts(*kind, names.iter().map(Vec::as_slice).collect())
             }
         };
@@ -258,7 +249,7 @@ impl PubSub {
         match query {
             Query::Names { kind, ref pattern } => {
                 let names = all_names(kind, pattern.as_deref());
-                // They include the names whose match a node has abandoned.
+                // If matching a name takes too long, a node includes the name in its answer anyway. So filter again.
                 let names = match pattern {
                     Some(pattern) => glob::filter(pattern, names, |name| name),
                     None => Ok(names.collect()),
@@ -270,7 +261,7 @@ impl PubSub {
             }
             Query::CountPatterns if answers.is_empty() => self.len(Kind::Pattern).into(),
             Query::CountPatterns => all_names(Kind::Pattern, None).len().into(),
-            Query::CountListeners { kind, names } => {
+            Query::CountSubscribers { kind, names } => {
                 let counts = names.iter().map(|name| self.count(kind, name) as i64);
                 let mut counts: Vec<i64> = counts.collect();
                 for answer in answers {
@@ -290,7 +281,7 @@ impl Drop for PubSub {
     }
 }
 
-/// What one client listens to. When it goes, all of that ends.
+/// The subscriptions of one client. Dropping this unsubscribes from all.
 pub(crate) struct Subscriptions {
     all: Arc<PubSub>,
     client: Arc<Client>,
@@ -298,12 +289,13 @@ pub(crate) struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Whether it listens to anything.
+    /// Whether the client has no subscription.
     pub(crate) fn is_empty(&self) -> bool {
         self.mine.iter().all(BTreeSet::is_empty)
     }
 
-    /// What confirmations of that kind tell: channels and patterns are counted together.
+    /// The subscription count that the reply to a subscribe or unsubscribe command of this kind reports. Channels and patterns are counted
+    /// together.
     pub(crate) fn count(&self, kind: Kind) -> usize {
         match kind {
             Kind::Shard => self.of(Kind::Shard).len(),
@@ -341,12 +333,12 @@ impl Subscriptions {
         self.change(|topics, client| topics.remove(kind, name, client));
     }
 
-    /// The names of that kind.
+    /// The subscribed names of this kind.
     pub(crate) fn of(&self, kind: Kind) -> &BTreeSet<Vec<u8>> {
         &self.mine[kind as usize]
     }
 
-    /// Ends them all.
+    /// Unsubscribes from everything.
     pub(crate) fn clear(&mut self) {
         for kind in Kind::ALL {
             for name in std::mem::take(&mut self.mine[kind as usize]) {

@@ -1,11 +1,12 @@
-//! Client-side caching: who has read which keys, and is notified when they change (CLIENT TRACKING).
+//! Client-side caching (`CLIENT TRACKING`): records which clients have read which keys, and sends invalidations.
 //!
-//! What changes is received from every shard, as keyspace events are. A key is noted before it is read, and for as
-//! long as the client that reads it waits for the reply it stays noted whatever is received: so no change after the read is missed,
-//! while one that came before it may cause a needless invalidation.
+//! Changes arrive from every shard, as keyspace events do. A key is recorded before it is read, and stays recorded until the reader has its
+//! reply, even if it is invalidated meanwhile. So no change after the read is missed, while an earlier one may cause a needless
+//! invalidation.
 //!
-//! The keys that a script reads are noted as it calls the commands. If it is forwarded, they come with its reply, and
-//! those that have changed meanwhile are invalidated at once. In format 1, its declared keys stand in for them.
+//! The keys that a script reads are recorded as it calls commands. If the script is forwarded to another node, its keys are known only from
+//! its reply. So the keys that change during the wait are remembered, and those that the script has read are invalidated as soon as the
+//! reply arrives.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::hash::BuildHasher;
@@ -13,27 +14,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use base::lock;
-use keyspace::{CLIENT_EVENT, Class, REPLICA_GONE, noticed_client};
+use keyspace::{CLIENT_EVENT, Class, event_client};
 use resp::{Protocol, encode};
-use runtime::Heard;
+use runtime::EventRef;
 
 use super::key_events::KeyEvents;
 use crate::clients::{Client, Clients};
 
-/// Of so many keys at least it is looked which can go.
-const LOOKED_AT: usize = 1000;
+/// The minimum number of keys that are scanned for eviction from the tracking table.
+const SCAN_LENGTH: usize = 1000;
 
-/// With more changes during a forwarded script, all keys that it has read count as changed.
+/// The most changed keys that are remembered while a client waits for a forwarded script. If more keys change, all keys that the script has
+/// read count as changed.
 const RECENT_MAX: usize = 4096;
 
-/// The channel on which a client of RESP2 is notified, if another one redirects to it.
+/// The channel on which a RESP2 client receives the invalidations that are redirected to it.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// See the module.
+/// The tracking table of a node.
 pub(crate) struct Tracking {
     events: Arc<KeyEvents>,
     clients: Arc<Clients>,
-    /// At most so many bytes of invalidations wait for a client.
+    /// The limit of queued invalidations for one client.
     limit_bytes: usize,
     state: Mutex<State>,
     any: AtomicBool,
@@ -41,10 +43,10 @@ pub(crate) struct Tracking {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Who has read a key.
+    /// For each key, the ids of the clients that have read it.
     keys: HashMap<Vec<u8>, Vec<u64>>,
     trackers: BTreeMap<u64, Tracker>,
-    /// By the client that writes: see [`InvalidationBatch`].
+    /// The open [`InvalidationBatch`]es, by the id of the writing client.
     batched: BTreeMap<u64, Batched>,
 }
 
@@ -59,16 +61,16 @@ struct Batched {
 struct Tracker {
     client: Arc<Client>,
     redirect: Option<Arc<Client>>,
-    /// Those of [`Tracking`].
+    /// The node's clients, to check that the redirect target is still connected.
     clients: Arc<Clients>,
     limit_bytes: usize,
-    /// It is notified of all keys that begin with one of these, whether it has read them or not.
+    /// In `BCAST` mode, the client is notified of all keys with these prefixes, whether it has read them or not.
     prefixes: Option<Vec<Vec<u8>>>,
-    /// It is not notified of its own writes.
+    /// The client is not notified of its own writes.
     no_loop: bool,
-    /// Its cache was flushed, and it has read nothing since.
+    /// The client's cache was flushed, and it has read nothing since.
     is_flushed: bool,
-    /// Present while it waits for a forwarded script.
+    /// The keys that have changed while the client waits for a forwarded script; `None` at other times.
     recent: Option<Recent>,
 }
 
@@ -92,16 +94,16 @@ impl Recent {
     }
 }
 
-/// The keys that one entry changed, each with the marked client that made all its changes, or 0.
+/// The keys that one entry changed. Each has its *author*: the id of the client that made all its changes, or 0 if that is unknown.
 type Changes<'k> = BTreeMap<&'k [u8], u64>;
 
-/// Also returns the author of each flush.
-fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
+/// Collects the changed keys of one entry, and the author of each flush.
+fn changes<'k>(notifications: &[EventRef<'k>]) -> (Changes<'k>, Vec<u64>) {
     let (mut changes, mut flushes, mut client) = (Changes::new(), Vec::new(), 0);
-    for heard in heard {
-        let is = |class| heard.class.contains(class);
-        if is(Class::Called) && heard.event == CLIENT_EVENT {
-            client = noticed_client(heard.text);
+    for notification in notifications {
+        let is = |class| notification.class.contains(class);
+        if is(Class::Called) && notification.event == CLIENT_EVENT {
+            client = event_client(notification.text);
         }
         if is(Class::Flushed) {
             flushes.push(client);
@@ -109,10 +111,10 @@ fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
         if is(Class::Called) || is(Class::Published) || is(Class::Flushed) {
             continue;
         }
-        // These happen during a client's command without being its doing.
-        let is_own = !is(Class::Expired) && !is(Class::Evicted) && heard.event != "hexpired";
+        // Expiry and eviction happen during a client's command, but are not its own writes.
+        let is_own = !is(Class::Expired) && !is(Class::Evicted) && notification.event != "hexpired";
         let author = if is_own { client } else { 0 };
-        let known = changes.entry(heard.key).or_insert(author);
+        let known = changes.entry(notification.key).or_insert(author);
         if *known != author {
             *known = 0;
         }
@@ -120,7 +122,7 @@ fn changes<'k>(heard: &[Heard<'k>]) -> (Changes<'k>, Vec<u64>) {
     (changes, flushes)
 }
 
-/// Metrics for INFO: clients, keys, and how often a client has read one, and prefixes.
+/// Metrics for `INFO`. `items` counts the pairs of a key and a client that has read it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrackingMetrics {
     pub(crate) clients: usize,
@@ -144,20 +146,17 @@ impl Tracking {
         })
     }
 
-    /// Receives the changes that were made together.
-    pub(crate) fn receive(&self, heard: &[Heard<'_>]) {
-        let (changes, flushes) = changes(heard);
+    /// Receives the changes of one log entry.
+    pub(crate) fn receive(&self, notifications: &[EventRef<'_>]) {
+        let (changes, flushes) = changes(notifications);
         if !flushes.iter().all(|author| self.batch_flush(*author)) {
             let store = self.events.store.upgrade();
             self.all_changed(store.is_some_and(|store| store.shards() > 1));
         }
-        if heard.iter().any(|heard| heard.event == REPLICA_GONE) {
-            self.hang_up();
-        }
         self.changed(&changes);
     }
 
-    /// Whether anybody is to be notified of anything.
+    /// Whether any client has tracking on.
     #[inline]
     pub(crate) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
@@ -176,7 +175,7 @@ impl Tracking {
         self.events.set(&self.events.tracked, || self.any());
     }
 
-    /// A client is about to read keys.
+    /// Records keys that a client is about to read.
     pub(crate) fn note<'k>(&self, client: &Client, keys: impl Iterator<Item = &'k [u8]>) {
         client.flags.reading.set(true);
         lock(&self.state).note(client.id, keys);
@@ -189,7 +188,7 @@ impl Tracking {
         }
     }
 
-    /// A client's script has read these keys, or unknown ones, on another node.
+    /// Records the keys that a client's script has read on another node; `None` if they are unknown.
     pub(crate) fn note_late(&self, client: &Client, keys: Option<&[&[u8]]>) {
         let mut state = lock(&self.state);
         state.note(client.id, keys.into_iter().flatten().copied());
@@ -204,7 +203,7 @@ impl Tracking {
         }
     }
 
-    /// Keys have changed. A client gets a message for each that it has read, or one for each prefix that it tracks.
+    /// Invalidates changed keys. A client gets one message for each key that it has read, or one for each prefix that it tracks.
     fn changed(&self, changes: &Changes<'_>) {
         let mut state = lock(&self.state);
         for (key, author) in changes {
@@ -230,17 +229,18 @@ impl Tracking {
         state.broadcast(&due);
     }
 
-    /// Whether a flush by that client is reported later.
+    /// Adds a flush to its author's [`InvalidationBatch`]. Returns false if there is none.
     fn batch_flush(&self, author: u64) -> bool {
         let mut state = lock(&self.state);
         let batched = state.batched.get_mut(&author);
         batched.map(|it| it.has_flushed = true).is_some()
     }
 
-    /// All keys may have changed. Each of several shards reports a `FLUSHALL`, so empty caches are skipped then.
+    /// Invalidates all keys, as after a flush. With `is_sharded`, every shard reports the same `FLUSHALL`, so a client is not notified
+    /// again if it has read nothing since its last such invalidation.
     fn all_changed(&self, is_sharded: bool) {
         let State { keys, trackers, .. } = &mut *lock(&self.state);
-        // A client that waits, or is in MULTI, may read its keys after the flush.
+        // Keep tracking the keys of clients that await a reply or are in `MULTI`: their reads may run after the flush.
         let waiting = trackers
             .iter()
             .filter(|(_, one)| one.client.flags.reading.get());
@@ -260,26 +260,14 @@ impl Tracking {
         }
     }
 
-    /// In format 1, this node will not receive all changes any more. Clients notice that a connection ends, and forget what they keep.
-    fn hang_up(&self) {
-        let state = lock(&self.state);
-        let clients: Vec<_> = state
-            .trackers
-            .values()
-            .map(|it| it.client.clone())
-            .collect();
-        drop(state);
-        clients.iter().for_each(|client| self.clients.kill(client));
-    }
-
-    /// Lets go of keys beyond that number, but of none that somebody is waiting for. To be called whenever a client has all that it
-    /// has asked for: then each invalidates about as many as it has read since.
-    pub(crate) fn forget_beyond(&self, most: usize) {
+    /// Invalidates keys until at most `most` are tracked, except keys whose read is in flight. Call it whenever a client has all its
+    /// replies, so that each client evicts about as many keys as it has added.
+    pub(crate) fn evict_beyond(&self, most: usize) {
         let mut state = lock(&self.state);
         let over = state.keys.len().saturating_sub(most);
         let can_go = |readers: &[u64]| !readers.iter().any(|id| state.waits(*id));
-        let looked_at = state.keys.iter().take((2 * over).max(LOOKED_AT));
-        let keys = looked_at.filter(|(_, readers)| can_go(readers));
+        let scanned = state.keys.iter().take((2 * over).max(SCAN_LENGTH));
+        let keys = scanned.filter(|(_, readers)| can_go(readers));
         let keys: Vec<Vec<u8>> = keys.map(|(key, _)| key.clone()).take(over).collect();
         for key in keys {
             state.invalidate(&key, 0);
@@ -333,32 +321,32 @@ impl Drop for InvalidationBatch {
 /// The options of `CLIENT TRACKING`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrackingOptions {
-    /// The client that gets the invalidations in its place; 0 for itself.
+    /// The id of the client that receives the invalidations; 0 for the client itself.
     pub(crate) redirect: u64,
-    /// It tracks all keys with these prefixes; without any, those that it reads.
+    /// The prefixes of `BCAST` mode. With `None`, the keys that the client reads are tracked.
     pub(crate) prefixes: Option<Vec<Vec<u8>>>,
     /// Only reads after `CLIENT CACHING YES` count, or all but those after `CLIENT CACHING NO`.
     pub(crate) opt_in: bool,
     pub(crate) opt_out: bool,
     pub(crate) no_loop: bool,
-    /// CLIENT CACHING was called: it holds for the next command.
+    /// `CLIENT CACHING` was called, and applies to the next command.
     pub(crate) caching: bool,
 }
 
 impl TrackingOptions {
-    /// Whether `CLIENT CACHING` may say that word.
+    /// Whether `word` is a valid argument of `CLIENT CACHING` in this mode.
     pub(crate) fn takes_caching(&self, word: &[u8]) -> bool {
         self.opt_in && word.eq_ignore_ascii_case(b"yes")
             || self.opt_out && word.eq_ignore_ascii_case(b"no")
     }
 
-    /// Whether the keys of the current command are to be noted.
+    /// Whether the keys of the current command are tracked.
     pub(crate) fn notes(&self) -> bool {
         self.prefixes.is_none() && (!self.opt_in || self.caching) && !(self.opt_out && self.caching)
     }
 }
 
-/// A client gets invalidations as long as this lives.
+/// A guard that keeps tracking on for a client.
 pub(crate) struct Tracked {
     tracking: Arc<Tracking>,
     client: Arc<Client>,
@@ -375,7 +363,7 @@ impl Tracked {
         redirect: Option<Arc<Client>>,
     ) -> Tracked {
         client.note_redirect(redirect.as_ref().map_or(0, |to| to.id as i64));
-        client.described().broadcast = options.prefixes.is_some();
+        client.info().broadcast = options.prefixes.is_some();
         let tracker = Tracker {
             client: Arc::clone(client),
             redirect,
@@ -404,7 +392,7 @@ impl Tracked {
 impl Drop for Tracked {
     fn drop(&mut self) {
         self.client.note_redirect(-1);
-        self.client.described().broadcast = false;
+        self.client.info().broadcast = false;
         let id = self.client.id;
         self.tracking
             .change_trackers(|trackers| drop(trackers.remove(&id)));
@@ -427,7 +415,7 @@ impl State {
         }
     }
 
-    /// Notifies those who have read the key.
+    /// Notifies the clients that have read the key.
     fn invalidate(&mut self, key: &[u8], author: u64) {
         for id in self.readers_to_notify(key, author) {
             if let Some(reader) = self.trackers.get(&id)
@@ -460,9 +448,9 @@ impl State {
         tracker.is_some_and(|tracker| tracker.client.flags.reading.get())
     }
 
-    /// Those who have read the key. It is forgotten, but for those who wait for a reply: it may be of the value that the key
-    /// has had since. It also stays for the `NOLOOP` client that wrote it, who is not notified, and who may have read it again
-    /// before a follower applied that write.
+    /// Returns the clients that have read the key, and stops tracking it for them, with two exceptions. One is a client with a read in
+    /// flight, which may get and cache the new value. The other is a `NOLOOP` client that wrote the key itself. It is not notified, and it
+    /// may have read and cached the key again before this node's follower applied the write.
     fn readers_to_notify(&mut self, key: &[u8], author: u64) -> Vec<u64> {
         let Some(readers) = self.keys.remove(key) else {
             return Vec::new();
@@ -485,7 +473,7 @@ impl Tracker {
         self.no_loop && author == self.client.id
     }
 
-    /// Invalidates these keys, or all.
+    /// Sends an invalidation of these keys, or of all keys for `None`.
     fn notify(&self, keys: Option<&[&[u8]]>) {
         let Some(to) = &self.redirect else {
             let frame = frame(true, keys);

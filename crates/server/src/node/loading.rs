@@ -1,4 +1,4 @@
-//! What clients may do while the node loads its data.
+//! The loading state of a node, in which most commands are refused.
 //!
 //! Handshakes work, so that a client library can connect, poll `INFO` for `loading:0` and keep its connection. Users and
 //! passwords are those of the stored cluster map; if the log turns out to have newer ones, all clients are disconnected.
@@ -6,10 +6,10 @@
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use commands::Reply;
+use engine::Reply;
 use tokio::sync::Notify;
 
-/// Client libraries know the first word, and try again.
+/// Client libraries recognize the `LOADING` prefix and retry.
 pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
     "LOADING the node is loading its data, try again soon",
 ));
@@ -18,7 +18,8 @@ pub(crate) const LOADING: Reply<'static> = Reply::Error(Cow::Borrowed(
 #[derive(Default)]
 pub(crate) struct Loading {
     is_on: AtomicBool,
-    /// The load may include an import, whose partial data must not become a restore point.
+    /// Whether loading may include an import from Redis. The continuous backup then waits for its end, so that it never stores partly
+    /// imported data.
     has_import: AtomicBool,
     changed: Notify,
 }
@@ -38,7 +39,7 @@ impl Loading {
         self.has_import.store(true, Ordering::Release);
     }
 
-    /// As [`Loading::over`] if an import is expected.
+    /// Waits until the node is not loading, if loading may include an import from Redis. Otherwise returns at once.
     pub(crate) async fn import_over(&self) {
         if self.has_import.load(Ordering::Acquire) {
             self.over().await;

@@ -4,11 +4,11 @@ use std::cell::RefCell;
 
 use crate::stats::Calls;
 
-/// A connection starts to read into this much. Smaller buffers are not kept: who reads into one gets a command or two at a time.
+/// The initial size of an input buffer. Smaller buffers are not pooled, because a read into one would get only a command or two.
 const INPUT_BYTES: usize = 16 << 10;
-/// Larger buffers are not kept.
+/// Larger buffers are not pooled.
 pub(crate) const KEPT_BYTES: usize = 256 << 10;
-/// At most this many are kept.
+/// The maximum number of pooled buffers.
 const KEPT: usize = 64;
 
 /// Buffers that no connection uses right now.
@@ -20,13 +20,13 @@ pub(crate) struct Buffers {
 }
 
 impl Buffers {
-    /// An empty buffer with room for many commands.
+    /// An empty buffer of at least [`INPUT_BYTES`].
     pub(crate) fn take(&self) -> Vec<u8> {
         let kept = self.bytes.borrow_mut().pop();
         kept.unwrap_or_else(|| Vec::with_capacity(INPUT_BYTES))
     }
 
-    /// Gives a buffer back, whatever it holds.
+    /// Returns a buffer to the pool, and discards its content.
     pub(crate) fn give(&self, mut buffer: Vec<u8>) {
         let mut kept = self.bytes.borrow_mut();
         if (INPUT_BYTES..=KEPT_BYTES).contains(&buffer.capacity()) && kept.len() < KEPT {
@@ -40,7 +40,7 @@ impl Buffers {
         self.calls.take()
     }
 
-    /// Gives it back, empty.
+    /// Returns the list of calls, which must be empty.
     #[inline]
     pub(crate) fn give_calls(&self, calls: Calls) {
         debug_assert!(calls.is_empty());
@@ -52,7 +52,7 @@ impl Buffers {
         self.args.take()
     }
 
-    /// Gives it back, emptied.
+    /// Returns the argument vector, and clears it.
     pub(crate) fn give_args(&self, args: Vec<&[u8]>) {
         let args = resp::recycle(args);
         if args.capacity() <= KEPT_BYTES / size_of::<&[u8]>() {

@@ -10,10 +10,10 @@ use runtime::Store;
 
 use crate::messaging::pubsub::{Kind, PubSub};
 
-/// See the module.
+/// The topology that the cluster port reports.
 pub(crate) struct ClusterPort {
     topology: Mutex<Arc<Topology>>,
-    /// Rises with each new topology, so that sessions need no lock to keep theirs.
+    /// Incremented for each new topology, so that sessions can check their copy without a lock.
     version: AtomicU64,
 }
 
@@ -30,13 +30,14 @@ impl ClusterPort {
         Arc::clone(&lock(&self.topology))
     }
 
-    /// Read it before [`ClusterPort::topology`].
+    /// The version of the topology. Read it before [`ClusterPort::topology`].
     #[inline]
     pub(crate) fn version(&self) -> u64 {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Updates this node's roles and its topology. The lock on `discovery` keeps updates in order.
+    /// Records in `discovery` the term of each replica on this node and whether it leads, and updates the topology. The lock on `discovery`
+    /// keeps updates in order.
     pub(crate) fn observe(
         &self,
         store: &Store,
@@ -54,7 +55,7 @@ impl ClusterPort {
         let map = store.slot_map();
         discovery.set_roles(Roles::new(&map, replicas));
         let old = self.topology();
-        let new = Arc::new(old.next(discovery, seen, &map, store.format()));
+        let new = Arc::new(old.next(discovery, seen, &map));
         if new == old {
             return;
         }

@@ -7,15 +7,16 @@ use tracing::debug;
 
 /// Peers may open a tenth of the limit, up to this many connections; their listener enforces that.
 const ACCEPTED_PEERS: u64 = 1_024;
-/// For the log, snapshots, dialled peers, listeners and clients that are being refused; at most half of the limit.
+/// The files reserved for the log, snapshots, outgoing peer connections, listeners and clients that are being refused. At most half of the
+/// limit is reserved for these.
 const OTHER_FILES: u64 = 176;
 /// For the runtime and the io_uring of each core.
 const FILES_PER_CORE: u64 = 5;
 
-/// See [`reserve_files`]. Like the limit, it holds for the process.
+/// The count given to [`reserve_files`]. It is global, like the limit of the process.
 static MORE_FILES: AtomicU64 = AtomicU64::new(0);
 
-/// Makes [`allow_clients`] leave so many more files to the node itself.
+/// Makes [`allow_clients`] reserve `count` more files for the node itself.
 pub fn reserve_files(count: u64) {
     MORE_FILES.store(count, Relaxed);
 }
@@ -51,8 +52,8 @@ fn reserved(limit: u64, cores: usize) -> u64 {
 
 /// How many of `max_clients` connections fit into a limit of open files.
 fn within(limit: u64, max_clients: u32, cores: usize) -> u32 {
-    let room = limit.saturating_sub(reserved(limit, cores)).max(1);
-    u32::try_from(room).map_or(max_clients, |room| room.min(max_clients))
+    let available = limit.saturating_sub(reserved(limit, cores)).max(1);
+    u32::try_from(available).map_or(max_clients, |available| available.min(max_clients))
 }
 
 #[cfg(test)]

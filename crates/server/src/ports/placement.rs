@@ -1,9 +1,8 @@
-//! How many cores serve clients, and which one serves which.
+//! Decides how many cores serve clients, and assigns connections to them.
 //!
-//! A core that serves all connections finds more of them ready at each wake-up than two that share
-//! them, so it sleeps and wakes less and spends less on each command. A second core pays off only
-//! once the first is busy and there is processor time to be had. So connections start out on one
-//! core, spread when it is short of time, and gather again when there is little to do.
+//! One core that serves all connections finds more of them ready at each wake-up than two cores would, so it wakes less often and spends
+//! less per command. A second core pays off only if the first is busy and the machine has idle CPU time. So connections start on one core,
+//! spread when it is saturated, and move back when the load falls.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,16 +10,16 @@ use std::time::{Duration, Instant};
 
 use platform::{MachineTicks, Thread};
 
-/// How often the load is looked at.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often while one core serves and has next to nothing to do: each look wakes the node and reads what the system tells.
-const LOOK_SELDOM: Duration = Duration::from_millis(500);
-const NEXT_TO_NOTHING: f64 = 0.1;
+/// How often the load is sampled.
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
+/// The sampling interval while a single core serves and is nearly idle: each sample wakes the node and reads system statistics.
+const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+const IDLE_LOAD: f64 = 0.1;
 
-/// Which core serves which connection, right now.
+/// The current assignment of connections to cores.
 #[derive(Debug)]
 pub(crate) struct Placement {
-    /// The first so many cores serve clients.
+    /// The number of cores that serve clients, counted from core 0.
     active: AtomicUsize,
     /// The thread of each core, once it runs.
     threads: Vec<OnceLock<Thread>>,
@@ -35,7 +34,7 @@ impl Placement {
         }
     }
 
-    /// The core for the connection of that number.
+    /// The core for the connection with this sequence number.
     pub(crate) fn core_of(&self, number: usize) -> usize {
         number % self.active.load(Ordering::Relaxed)
     }
@@ -45,13 +44,13 @@ impl Placement {
         self.active.load(Ordering::Relaxed)
     }
 
-    /// The calling thread is that core's.
+    /// Registers the calling thread as the thread of `core`.
     pub(crate) fn note_thread(&self, core: usize) {
         self.threads[core].get_or_init(Thread::current);
     }
 
-    /// Follows the load, for ever, and tells `changed` how many cores serve. Where the system does not tell
-    /// it, all do.
+    /// Adapts the number of active cores to the load forever, and reports each new number to `changed`. If the system does not report the
+    /// load, all cores are active.
     pub(crate) async fn follow_load(&self, changed: impl Fn(usize)) {
         let cores = self.threads.len();
         let mut policy = Policy {
@@ -61,9 +60,9 @@ impl Placement {
             quiet: 0,
         };
         let mut meter = Meter::default();
-        let mut next_look = LOOK_EVERY;
+        let mut interval = SAMPLE_INTERVAL;
         while policy.cores > 1 {
-            tokio::time::sleep(next_look).await;
+            tokio::time::sleep(interval).await;
             let Some(load) = meter.read(&self.threads) else {
                 self.active.store(cores, Ordering::Relaxed);
                 changed(cores);
@@ -73,9 +72,9 @@ impl Placement {
             if self.active.swap(active, Ordering::Relaxed) != active {
                 changed(active);
             }
-            next_look = match active == 1 && load.taken < NEXT_TO_NOTHING {
-                true => LOOK_SELDOM,
-                false => LOOK_EVERY,
+            interval = match active == 1 && load.used < IDLE_LOAD {
+                true => IDLE_SAMPLE_INTERVAL,
+                false => SAMPLE_INTERVAL,
             };
         }
     }
@@ -84,59 +83,59 @@ impl Placement {
 /// Processor time over an interval, in processors.
 #[derive(Clone, Copy, Debug)]
 struct Load {
-    /// What the cores took, together.
-    taken: f64,
-    /// What nobody took.
+    /// The CPU time that all cores used together.
+    used: f64,
+    /// The idle CPU time of the machine.
     spare: f64,
 }
 
-/// Decides how many cores serve clients. It doubles or halves, so that half of the connections stay.
+/// Decides how many cores serve clients. It only doubles or halves their number, so that half of the connections stay on their core.
 #[derive(Debug)]
 struct Policy {
     cores: usize,
     active: usize,
-    /// For how many looks in a row the cores were short of time.
+    /// The number of consecutive samples in which the cores were saturated.
     short: u32,
-    /// For how many looks in a row half of the cores would have been enough.
+    /// The number of consecutive samples in which half of the cores would have been enough.
     quiet: u32,
 }
 
-/// A core that is this busy is short of time.
+/// The utilization above which a core is saturated.
 const BUSY: f64 = 0.8;
-/// With less spare time than this, another thread would only get in the way of whoever has it.
+/// With less idle CPU time than this, another thread would only compete with other processes.
 const SPARE: f64 = 0.3;
-/// So many looks in a row must say so; the system counts idle time coarsely.
-const SHORT_LOOKS: u32 = 3;
+/// The consecutive busy samples that double the cores. The system counts idle time coarsely, so one is not enough.
+const BUSY_SAMPLES: u32 = 3;
 /// Half of the cores are enough when they would be no busier than this.
 const EASY: f64 = 0.5;
-/// When nobody has time to spare, and yet the cores get less than this of theirs, they are in the way of
-/// whoever has the rest: most likely the clients that they wait for.
+/// If the machine's idle time is below `NO_SPARE` while the cores' utilization is below `CROWDED`, the cores are competing for CPU with
+/// other processes, most likely their own clients. Such a sample counts towards halving the cores.
 const NO_SPARE: f64 = 0.1;
 const CROWDED: f64 = 0.62;
-/// So many looks in a row must say so.
-const QUIET_LOOKS: u32 = 10;
+/// The consecutive quiet samples that halve the cores.
+const QUIET_SAMPLES: u32 = 10;
 
 impl Policy {
     fn next(&mut self, load: Load) -> usize {
         let active = self.active as f64;
-        if load.taken > BUSY * active && load.spare > SPARE {
+        if load.used > BUSY * active && load.spare > SPARE {
             self.short += 1;
         } else {
             self.short = 0;
         }
-        if self.short >= SHORT_LOOKS {
+        if self.short >= BUSY_SAMPLES {
             self.active = (self.active * 2).min(self.cores);
             self.short = 0;
         }
         let half = self.active.div_ceil(2);
-        let easy = load.taken < EASY * half as f64;
-        let crowded = load.spare < NO_SPARE && load.taken < CROWDED * active;
+        let easy = load.used < EASY * half as f64;
+        let crowded = load.spare < NO_SPARE && load.used < CROWDED * active;
         if self.active > 1 && (easy || crowded) {
             self.quiet += 1;
         } else {
             self.quiet = 0;
         }
-        if self.quiet >= QUIET_LOOKS {
+        if self.quiet >= QUIET_SAMPLES {
             self.active = half;
             self.quiet = 0;
         }
@@ -153,20 +152,20 @@ struct Meter {
 #[derive(Clone, Copy, Debug)]
 struct Reading {
     at: Instant,
-    taken: Duration,
+    used: Duration,
     idle_ticks: u64,
     all_ticks: u64,
 }
 
 impl Meter {
-    /// The load since the last time; none is reported the first time.
+    /// The load since the previous call; zero at the first call.
     fn read(&mut self, threads: &[OnceLock<Thread>]) -> Option<Load> {
         let threads = threads.iter().filter_map(OnceLock::get);
-        let taken = threads.map(|thread| thread.run_time()).sum::<Option<_>>()?;
+        let used = threads.map(|thread| thread.run_time()).sum::<Option<_>>()?;
         let machine = MachineTicks::read()?;
         let now = Reading {
             at: Instant::now(),
-            taken,
+            used,
             idle_ticks: machine.idle,
             all_ticks: machine.all,
         };
@@ -174,14 +173,14 @@ impl Meter {
         let wall = now.at.duration_since(last.at).as_secs_f64();
         if wall == 0.0 {
             return Some(Load {
-                taken: 0.0,
+                used: 0.0,
                 spare: 0.0,
             });
         }
         let ticks = now.all_ticks.saturating_sub(last.all_ticks).max(1) as f64;
         let idle = now.idle_ticks.saturating_sub(last.idle_ticks) as f64;
         Some(Load {
-            taken: now.taken.saturating_sub(last.taken).as_secs_f64() / wall,
+            used: now.used.saturating_sub(last.used).as_secs_f64() / wall,
             spare: idle / ticks * machine.processors as f64,
         })
     }
@@ -195,44 +194,44 @@ mod tests {
         Policy {
             cores: 8,
             active,
-            short: SHORT_LOOKS - 1,
+            short: BUSY_SAMPLES - 1,
             quiet: 0,
         }
     }
 
     #[test]
-    fn a_busy_core_gets_help_if_there_is_time_to_be_had() {
+    fn a_busy_core_spreads_if_the_machine_has_idle_time() {
         assert_eq!(
             policy(1).next(Load {
-                taken: 0.95,
+                used: 0.95,
                 spare: 5.0
             }),
             2
         );
         assert_eq!(
             policy(2).next(Load {
-                taken: 1.9,
+                used: 1.9,
                 spare: 5.0
             }),
             4
         );
         assert_eq!(
             policy(1).next(Load {
-                taken: 0.95,
+                used: 0.95,
                 spare: 0.1
             }),
             1
         );
         assert_eq!(
             policy(1).next(Load {
-                taken: 0.7,
+                used: 0.7,
                 spare: 5.0
             }),
             1
         );
         assert_eq!(
             policy(8).next(Load {
-                taken: 8.0,
+                used: 8.0,
                 spare: 5.0
             }),
             8
@@ -240,19 +239,19 @@ mod tests {
     }
 
     #[test]
-    fn one_look_is_no_reason_to_spread() {
+    fn one_busy_sample_does_not_spread() {
         let mut policy = Policy {
             short: 0,
             ..policy(1)
         };
         let short = Load {
-            taken: 0.95,
+            used: 0.95,
             spare: 5.0,
         };
         assert_eq!(policy.next(short), 1);
         assert_eq!(
             policy.next(Load {
-                taken: 0.95,
+                used: 0.95,
                 spare: 0.1
             }),
             1
@@ -263,19 +262,19 @@ mod tests {
     }
 
     #[test]
-    fn cores_with_little_to_do_gather_after_a_while() {
+    fn idle_cores_consolidate_after_a_while() {
         let mut policy = policy(4);
         let easy = Load {
-            taken: 0.9,
+            used: 0.9,
             spare: 3.0,
         };
-        for _ in 1..QUIET_LOOKS {
+        for _ in 1..QUIET_SAMPLES {
             assert_eq!(policy.next(easy), 4);
         }
         assert_eq!(policy.next(easy), 2);
         assert_eq!(
             policy.next(Load {
-                taken: 1.5,
+                used: 1.5,
                 spare: 3.0
             }),
             2
@@ -283,15 +282,15 @@ mod tests {
     }
 
     #[test]
-    fn cores_that_are_in_the_way_of_their_clients_gather() {
+    fn cores_that_compete_with_their_clients_consolidate() {
         let mut policy = Policy {
             cores: 2,
             ..policy(2)
         };
-        for _ in 1..QUIET_LOOKS {
+        for _ in 1..QUIET_SAMPLES {
             assert_eq!(
                 policy.next(Load {
-                    taken: 1.15,
+                    used: 1.15,
                     spare: 0.02
                 }),
                 2
@@ -299,15 +298,15 @@ mod tests {
         }
         assert_eq!(
             policy.next(Load {
-                taken: 1.15,
+                used: 1.15,
                 spare: 0.02
             }),
             1
         );
-        for _ in 0..2 * QUIET_LOOKS {
+        for _ in 0..2 * QUIET_SAMPLES {
             assert_eq!(
                 policy.next(Load {
-                    taken: 0.97,
+                    used: 0.97,
                     spare: 0.2
                 }),
                 1
@@ -318,13 +317,13 @@ mod tests {
     #[test]
     fn a_pause_in_between_starts_the_count_anew() {
         let mut policy = policy(2);
-        for _ in 0..3 * QUIET_LOOKS {
+        for _ in 0..3 * QUIET_SAMPLES {
             policy.next(Load {
-                taken: 0.1,
+                used: 0.1,
                 spare: 1.9,
             });
             policy.next(Load {
-                taken: 1.2,
+                used: 1.2,
                 spare: 0.8,
             });
         }
@@ -358,7 +357,7 @@ mod tests {
         assert!(
             meter
                 .read(&placement.threads)
-                .is_some_and(|load| load.taken >= 0.0)
+                .is_some_and(|load| load.used >= 0.0)
         );
     }
 }

@@ -17,7 +17,7 @@ use crate::ports::stream::Detached;
 /// The longest keepalive time that Linux accepts.
 const KEEPALIVE_SECONDS_MAX: u64 = 32_767;
 
-/// Stands for both ends of a Unix socket, whose clients are local.
+/// The address reported for both ends of a Unix socket, whose clients are local.
 const UNIX_ADDRESS: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
 /// A bound socket that does not block.
@@ -102,7 +102,7 @@ impl Accepted {
         keepalive_seconds: u64,
     ) -> io::Result<Accepted> {
         socket.set_nodelay(true)?;
-        // A silent client is probed as in Redis, because a subscriber or a blocked client may send nothing for ever.
+        // A silent client is probed as in Redis, because a subscriber or a blocked client may send nothing forever.
         if let seconds @ 1.. = keepalive_seconds.min(KEEPALIVE_SECONDS_MAX) {
             let keepalive = TcpKeepalive::new()
                 .with_time(Duration::from_secs(seconds))
@@ -119,7 +119,7 @@ impl Accepted {
         })
     }
 
-    /// The socket must not block.
+    /// A connection on a Unix socket, which must be non-blocking.
     pub(crate) fn unix(socket: UnixStream) -> Accepted {
         Accepted {
             address: UNIX_ADDRESS.into(),

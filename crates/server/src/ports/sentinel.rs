@@ -1,5 +1,9 @@
-//! Drives [`coordinator::sentinel`]: exchanges announcements and referrals with the other nodes, publishes `+switch-master`, and
-//! wakes connections when the node is cut off.
+//! Drives [`coordinator::sentinel`]: exchanges announcements and referrals with the other nodes, publishes `+switch-master`, and wakes
+//! connections when the node is cut off.
+//!
+//! An *announcement* carries a node's addresses and health. A *referral* notifies a node that a Sentinel lookup has named it as master to a
+//! client. A node is *cut off* once it has been unable to serve for an election timeout; it then disconnects the clients that were referred
+//! to it, so that they look up another node.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,11 +28,11 @@ const REPEAT: Duration = Duration::from_secs(1);
 /// The events that may wait for one subscriber on the Sentinel port.
 const EVENT_BYTES_MAX: usize = 64 << 10;
 
-/// See the module.
+/// The Sentinel discovery state of a node.
 pub(crate) struct Sentinel {
     /// The master name.
     name: String,
-    /// Its topology follows from the announcements.
+    /// The cluster port, whose topology is derived from the announcements.
     pub(crate) cluster_port: Option<Arc<ClusterPort>>,
     discovery: Mutex<Discovery>,
     referrals: Mutex<Referrals>,
@@ -78,18 +82,19 @@ impl Sentinel {
         lock(&self.referrals)
     }
 
-    /// A client on `host` is being sent to this node.
+    /// Records that a client on `host` is being referred to this node.
     pub(crate) fn expect_client(&self, host: IpAddr) {
         self.referrals().add(host, SystemClock.monotonic());
         self.discovery().note_named(self.store.config().node);
     }
 
-    /// A client on `host` is being given the list of replicas.
+    /// Records that a client on `host` is being given the list of replicas.
     pub(crate) fn expect_reader(&self, host: IpAddr) {
         self.referrals().add_reader(host, SystemClock.monotonic());
     }
 
-    /// See [`Discovery::listed_under`].
+    /// The master that this node claims to follow in its `ROLE` reply to a client on `host`. `None` unless another node is the master, and
+    /// a Sentinel lookup has recently listed this node as a replica to that host.
     pub(crate) fn listed_under(&self, host: IpAddr, transport: Transport) -> Option<Announcement> {
         self.observe()
             .listed_under(&self.referrals(), host, transport, SystemClock.monotonic())
@@ -100,7 +105,7 @@ impl Sentinel {
         self.is_cut_off.load(Ordering::Relaxed)
     }
 
-    /// The node's knowledge, brought up to date.
+    /// Updates the discovery state from the node's current status, and returns it.
     pub(crate) fn observe(&self) -> MutexGuard<'_, Discovery> {
         let (cluster, store) = ((self.links.cluster)(), &self.store);
         let seen = Observation {
@@ -114,7 +119,8 @@ impl Sentinel {
         let mut discovery = self.discovery();
         let now = SystemClock.monotonic();
         discovery.observe(now, &seen);
-        // A lookup may name this node from now on, and its client must not be disconnected.
+        // Update the flag now, not at the next tick. If the node has recovered, a lookup may name it at once, and a stale flag would
+        // disconnect that client.
         self.is_cut_off
             .store(discovery.is_cut_off(now), Ordering::Relaxed);
         if let Some(port) = &self.cluster_port {
@@ -123,12 +129,14 @@ impl Sentinel {
         discovery
     }
 
-    /// The master for a client on `host`. Another node is named only after it has confirmed the referral: it may have just been cut
-    /// off, and would then keep the client for ever.
+    /// Chooses the master to name to a client on `host`. Another node is named only after it has confirmed the referral; otherwise this
+    /// node names itself. A node that misses the referral, as when it has just been cut off, would not know that the client uses Sentinel,
+    /// and would never disconnect it.
     pub(crate) async fn refer(&self, host: IpAddr, transport: Transport) -> Option<Announcement> {
         let store = &self.store;
         let master = self.observe().master(transport)?.clone();
-        // The client must get an event even if this master fails before the next tick.
+        // Record this master as the published one now, so that the client gets a `+switch-master` even if the master fails before the next
+        // tick.
         self.publish_switch(SystemClock.monotonic(), transport);
         if master.node != store.config().node {
             let (referral, timeout) = (Message::Referral(host), store.config().election / 2);
@@ -144,14 +152,15 @@ impl Sentinel {
         }
         self.expect_client(host);
         if !own.was_named {
-            // The others must publish the loss of this node, however soon it comes.
+            // Announce that this node has been named as master before replying. The other nodes then publish `+switch-master` even if it
+            // fails right away.
             let named = self.discovery().own().clone();
             self.broadcast(&Message::Announce(named)).await;
         }
         Some(own)
     }
 
-    /// A client on `host` may connect to any node.
+    /// Announces to all nodes that a client on `host` may connect to them.
     pub(crate) async fn refer_to_all(&self, host: IpAddr) {
         self.expect_reader(host);
         self.broadcast(&Message::Listing(host)).await;
@@ -165,7 +174,7 @@ impl Sentinel {
             .ok();
     }
 
-    /// Runs for ever, on one core.
+    /// Sends announcements and publishes `+switch-master` forever. Runs on one core.
     pub(crate) async fn run(&self, clients: &Clients) {
         let (mut last, mut repeat_at) = (None, Duration::ZERO);
         loop {
@@ -216,7 +225,7 @@ impl Sentinel {
         self.events
             .delivery
             .deliver_if(event, |_, client| client.transport() == transport);
-        // An application's `PSUBSCRIBE *` does not expect it.
+        // Only to channel subscribers: an application's `PSUBSCRIBE *` does not expect this event.
         self.pubsub.delivery.deliver_if(event, |kind, client| {
             kind == Kind::Channel && client.transport() == transport
         });

@@ -27,11 +27,12 @@ const LINGER: Duration = Duration::from_secs(1);
 const HANDSHAKE_RECORD: u8 = 0x16;
 const NEEDS_TLS: &[u8] = b"-ERR this port requires TLS: connect with --tls or rediss://\r\n";
 
-/// See the module.
+/// A socket, and its TLS session if it has one.
 pub(crate) struct Stream<S = TcpStream> {
     socket: S,
     tls: Option<Box<Encrypted>>,
-    /// The runtime holds the waker of the connection's task, or has used it and left the socket marked as readable.
+    /// Whether the connection's task has registered its waker for reading since the last read. If so, either Tokio still holds the waker,
+    /// or it has woken the task and marked the socket as readable. In both cases the waker need not be registered again.
     is_awaited: Cell<bool>,
 }
 
@@ -97,7 +98,7 @@ impl Stream {
     /// Sends `why` and closes. Without TLS it never waits, and sends what the socket takes at once.
     pub(crate) async fn refuse(mut self, why: &[u8], turn: &Semaphore) -> io::Result<()> {
         if !self.is_encrypted() {
-            // The runtime does not know yet that the socket is writable.
+            // Write through the standard socket. Tokio has not yet seen this new socket become writable, so `try_write` would fail.
             return self.socket.into_std()?.write_all(why);
         }
         timeout(LINGER, self.handshake(turn)).await??;
@@ -107,7 +108,8 @@ impl Stream {
         Ok(())
     }
 
-    /// Closing with unread input would reset the connection, and the client might not see the last message.
+    /// Shuts the socket down and drains its input. Closing with unread input would reset the connection, and the client might not see the
+    /// last message.
     pub(crate) async fn linger(&mut self) {
         let drained = async {
             self.socket.shutdown().await?;
@@ -124,7 +126,7 @@ impl Stream {
         }
     }
 
-    /// Only the connection's own task may call it.
+    /// Polls for input. Only the connection's own task may call it.
     #[inline(always)]
     pub(crate) fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.tls {
@@ -136,7 +138,7 @@ impl Stream {
             },
             _ => {
                 let readable = self.socket.poll_read_ready(context);
-                // A task that has used up its budget gets `Pending` without being registered.
+                // A task that has used up its Tokio coop budget gets `Pending` without its waker being registered.
                 self.is_awaited
                     .set(readable.is_pending() && has_budget_remaining());
                 readable
@@ -163,7 +165,8 @@ impl Stream {
         }
     }
 
-    /// Reads on after a read that filled `input`. A TLS read is not limited by `input`, so it has nothing to add.
+    /// Reads more without waiting, after a read that filled `input`. With TLS it returns `WouldBlock`: a TLS read grows `input` as needed,
+    /// so a full buffer does not mean that more is waiting.
     pub(crate) fn try_read_buf(&self, input: &mut Vec<u8>) -> io::Result<usize> {
         self.is_awaited.set(false);
         match self.tls {
@@ -172,7 +175,7 @@ impl Stream {
         }
     }
 
-    /// Waits until the socket is readable, and returns whether it was closed behind the unread bytes.
+    /// Waits until the socket is readable. Returns whether the client has closed its side, even if unread bytes remain.
     pub(crate) async fn is_read_closed(&self) -> io::Result<bool> {
         Ok(self.tls.as_ref().is_some_and(|tls| tls.session.is_closed())
             || self
@@ -182,7 +185,7 @@ impl Stream {
                 .is_read_closed())
     }
 
-    /// After `WouldBlock`, the next call must offer the same bytes.
+    /// Writes without waiting. After `WouldBlock`, the next call must offer the same bytes.
     #[inline]
     pub(crate) fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match &mut self.tls {
@@ -239,8 +242,8 @@ impl Encrypted {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => continue,
                 read => read?,
             };
-            // A signature takes up to milliseconds. One per round of the event loop keeps a storm of connections from
-            // delaying heartbeats and other clients.
+            // A handshake's signature can take milliseconds of CPU time. Holding the single permit across a yield lets only one handshake
+            // proceed per round of the event loop, so a storm of connections cannot delay heartbeats and other clients.
             let permit = turn.acquire().await;
             tokio::task::yield_now().await;
             drop(permit);

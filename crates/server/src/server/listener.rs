@@ -26,14 +26,14 @@ pub struct Listener {
     cores: Cores,
 }
 
-/// So many connections may be accepted and not yet counted against `maxclients`: a burst must not use up the open files.
+/// The limit of connections that are accepted but not yet counted against `maxclients`: a burst must not use up the open files.
 const UNCOUNTED: usize = 32;
 
-/// After an error that time may heal, such as too many open files.
+/// The delay after a transient accept error, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// So often the node looks at its clients and samples metrics that nobody has asked for.
-const LOOK_AFTER_EVERY: Duration = Duration::from_secs(1);
+/// How often the node checks its clients and samples its metrics.
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The connections that come to one core.
 #[derive(Debug)]
@@ -62,13 +62,12 @@ impl Loader {
 }
 
 impl Listener {
-    /// See [`Loader`].
+    /// A handle that connects the in-process importer.
     pub fn loader(&self) -> Loader {
         Loader(self.cores.clone())
     }
 
-    /// Takes the ports over. Gives what each core is to [`serve`], in the
-    /// cores' order.
+    /// Takes ownership of the ports. Also returns the [`Arrivals`] to pass to [`serve`] on each core, in core order.
     pub fn new(ports: Vec<Port>, cores: usize) -> (Listener, Vec<Arrivals>) {
         let (cores, receivers): (Cores, Vec<_>) = (0..cores).map(|_| unbounded_channel()).unzip();
         let arrivals = receivers
@@ -85,7 +84,7 @@ impl Listener {
     /// Runs inside a runtime.
     ///
     /// # Errors
-    /// When the runtime does not take the listener.
+    /// A port cannot be registered with the runtime.
     pub async fn run(self, server: &Server) -> io::Result<()> {
         let mut ports = self
             .ports
@@ -93,7 +92,7 @@ impl Listener {
             .map(Port::open)
             .collect::<Result<Vec<_>, _>>()?;
         let mut number = 0;
-        // How often accepting has failed in a row.
+        // The number of consecutive accept errors.
         let mut failures = 0_u64;
         let uncounted = Arc::new(Semaphore::new(UNCOUNTED));
         loop {
@@ -141,12 +140,13 @@ impl Listener {
     }
 }
 
-/// Starts [`Core::run`] on this thread. A future is compiled in the crate that polls it, and this one has the transactions' code already.
+/// Starts [`Core::run`] on this thread. It is spawned here to avoid duplicate code: a future is compiled in the crate that polls it, and
+/// this crate already contains the code of transactions.
 pub fn start_turns(core: &Rc<Core>) {
     tokio::task::spawn_local(Rc::clone(core).run());
 }
 
-/// Serves the connections of one core, for ever. Runs on that core's thread.
+/// Serves the connections of one core, forever. Runs on that core's thread.
 pub async fn serve(arrivals: Arrivals, core: Rc<Core>, server: Server) {
     let Arrivals {
         mut arrivals,
@@ -181,14 +181,14 @@ fn start_tasks(server: &Rc<CoreServer>) {
         let changed = |active| shared.store().set_active_cores(active);
         shared.placement.follow_load(changed).await;
     });
-    spawn(server, async |shared, _| look_after(shared).await);
+    spawn(server, async |shared, _| run_maintenance(shared).await);
     spawn(server, async |shared, _| follow_memory(shared).await);
     spawn(server, async |shared, _| {
         shared.sentinel.run(&shared.clients).await;
     });
     spawn(server, async |shared, core| {
         let logins = &shared.confirmations;
-        logins.keep_in_touch(core.store(), &shared.links).await;
+        logins.poll_leader(core.store(), &shared.links).await;
     });
     spawn(server, async |shared, core| {
         shared.password_survey.run(core, &shared.links).await;
@@ -214,14 +214,14 @@ fn start_tasks(server: &Rc<CoreServer>) {
     });
 }
 
-/// Does what is due every second, for ever.
-async fn look_after(shared: &Shared) {
+/// Runs the once-a-second maintenance forever.
+async fn run_maintenance(shared: &Shared) {
     loop {
-        tokio::time::sleep(LOOK_AFTER_EVERY).await;
+        tokio::time::sleep(MAINTENANCE_INTERVAL).await;
         shared.audit.renew();
         shared.metrics.memory_used();
         shared.metrics.rates();
-        shared.end_idle(shared.about_now());
+        shared.end_idle(shared.coarse_now());
         shared.end_slow_readers();
         shared.limit_tracked_keys();
         shared.pubsub.tick(shared.store());
@@ -230,7 +230,8 @@ async fn look_after(shared: &Shared) {
     }
 }
 
-/// Fits the budget of clients to the resident memory.
+/// Reports the resident memory of the process to the accounting of client buffers, which lowers their budget (`maxmemory-clients`) as the
+/// process nears its memory limit.
 async fn follow_memory(shared: &Shared) {
     let limit = shared.config.process_bytes;
     let report = |resident| shared.clients.memory.note_resident(resident, limit);

@@ -3,34 +3,36 @@
 //! Each runs an ordinary [`Session`] on the first core, so it gets the same ACL checks, order, statistics and slow log as a
 //! connection. Dropping it is a hang-up. `maxclients` does not refuse it: its front end has its own limit.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use commands::Reply;
 use coordinator::refusals;
+use engine::Reply;
 use resp::{Limits, Parser};
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Server;
 use crate::clients::Client;
 use crate::session::handlers::authenticate;
-use crate::session::{Asked, Session, Step};
+use crate::session::{Deferred, Session, Step};
 use crate::shared::CoreServer;
 
 const BACKLOG: usize = 256;
 const STOPPING: &str = "TRYAGAIN the node is stopping; nothing was executed";
-const NO_ROOM: &str = "TRYAGAIN unsent responses take too much memory; nothing was executed";
+const RESPONSES_OVER_BUDGET: &str =
+    "TRYAGAIN unsent responses take too much memory; nothing was executed";
 const BLOCKED_TOO_LONG: &str = "TRYAGAIN not executed: the request has blocked for as long as it may; send it again to keep waiting";
 const PROTECTED: &str =
     "DENIED no password is set, so only clients on this machine are served; set redis.password";
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-/// What a local client logs in with.
+/// The credentials of a local client.
 pub enum Credentials {
     /// As for `AUTH`.
     User {
@@ -46,10 +48,13 @@ pub enum Credentials {
 /// The bounds of one [`LocalClient::call`].
 #[derive(Clone, Copy, Debug)]
 pub struct CallLimits {
-    /// All replies together. Beyond it the call fails, unless the client has written: its further commands are refused then.
+    /// The limit on the total size of the replies. If it is exceeded and the client has not written, the call fails. If the client has
+    /// written, the replies so far are returned, and the remaining commands are refused.
     pub reply_bytes: usize,
-    /// The front end has no memory for replies that it must not drop, so writes are refused.
+    /// Whether writes are refused. The front end sets this when it has no memory for their replies, which it must not drop.
     pub refuses_writes: bool,
+    /// Turns `CLIENT NO-TOUCH` on, whether or not the user may run that command.
+    pub no_touch: bool,
     /// This long after the call began, commands that are still blocked get `TRYAGAIN`.
     pub blocking: Duration,
 }
@@ -57,7 +62,7 @@ pub struct CallLimits {
 /// Why a local client has ended. Some of its commands may have run.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// See [`CallLimits::reply_bytes`].
+    /// The replies exceed [`CallLimits::reply_bytes`].
     #[error("the replies exceed {} MiB", .0 >> 20)]
     TooLarge(usize),
     /// By `CLIENT KILL`, a change of its user, a buffer limit or shutdown.
@@ -67,6 +72,8 @@ pub enum CallError {
 
 type Call = (Vec<u8>, CallLimits);
 type Output = Result<Vec<u8>, CallError>;
+/// The Redis error if a login fails.
+type Outcome<T> = oneshot::Sender<Result<T, &'static str>>;
 
 /// A client in this process, which speaks RESP2 through channels.
 pub struct LocalClient {
@@ -79,7 +86,7 @@ impl LocalClient {
     /// Runs whole commands as one pipeline and returns their replies. Not for a client that has subscribed.
     ///
     /// # Errors
-    /// [`CallError`].
+    /// The replies exceed the limit, or the server has closed the session.
     pub async fn call(&mut self, commands: Vec<u8>, limits: CallLimits) -> Output {
         self.calls
             .send((commands, limits))
@@ -91,28 +98,75 @@ impl LocalClient {
     /// Waits for whole messages of a subscription. Cancelling loses none.
     ///
     /// # Errors
-    /// [`CallError`].
+    /// The server has closed the session.
     pub async fn messages(&mut self) -> Output {
         let output;
         (output, self.has_written) = self.outputs.recv().await.ok_or(CallError::Closed)?;
         output
     }
 
-    /// Whether a command may have written, so that its reply cannot be asked for again.
+    /// Whether a command may have written, so that the request cannot be repeated to get its reply.
     pub fn has_written(&self) -> bool {
         self.has_written
     }
+}
+
+/// A local client that has not logged in yet.
+#[must_use = "its credentials are not checked yet"]
+pub struct LocalLogin<'s> {
+    logins: &'s Logins,
+    login: Login,
 }
 
 struct Login {
     address: SocketAddr,
     local_address: SocketAddr,
     credentials: Option<Credentials>,
-    outcome: tokio::sync::oneshot::Sender<Result<LocalClient, &'static str>>,
+}
+
+enum Purpose {
+    Open(Outcome<LocalClient>),
+    CallOnce(Call, Outcome<(Output, bool)>),
+}
+
+impl LocalLogin<'_> {
+    /// Logs in.
+    ///
+    /// # Errors
+    /// The Redis error for wrong credentials or shutdown.
+    pub async fn open(self) -> Result<LocalClient, &'static str> {
+        let (outcome, client) = oneshot::channel();
+        self.send(Purpose::Open(outcome)).await?;
+        client.await.map_err(|_| STOPPING)?
+    }
+
+    /// Logs in, makes one [`LocalClient::call`] and hangs up, with a single round trip to the core. Returns the result of the call, and
+    /// [`LocalClient::has_written`].
+    ///
+    /// # Errors
+    /// Those of [`LocalLogin::open`]. Nothing has run then.
+    pub async fn call_once(
+        self,
+        commands: Vec<u8>,
+        limits: CallLimits,
+    ) -> Result<(Output, bool), &'static str> {
+        let (outcome, output) = oneshot::channel();
+        self.send(Purpose::CallOnce((commands, limits), outcome))
+            .await?;
+        output.await.unwrap_or(Ok((Err(CallError::Closed), true)))
+    }
+
+    async fn send(self, purpose: Purpose) -> Result<(), &'static str> {
+        let sent = self.logins.0.send((self.login, purpose)).await;
+        sent.map_err(|_| STOPPING)
+    }
 }
 
 /// The queue of new local clients for the first core.
-pub(crate) struct Logins(mpsc::Sender<Login>, Mutex<Option<mpsc::Receiver<Login>>>);
+pub(crate) struct Logins(
+    mpsc::Sender<(Login, Purpose)>,
+    Mutex<Option<mpsc::Receiver<(Login, Purpose)>>>,
+);
 
 impl Default for Logins {
     fn default() -> Logins {
@@ -122,30 +176,28 @@ impl Default for Logins {
 }
 
 impl Server {
-    /// Opens a client on behalf of `address`, which has connected to `local_address`.
+    /// Prepares a client on behalf of `address`, which has connected to `local_address`.
     ///
     /// # Errors
-    /// The Redis error for wrong credentials, protected mode or shutdown.
-    pub async fn connect(
+    /// The Redis error for protected mode.
+    pub fn connect(
         &self,
         address: SocketAddr,
         local_address: SocketAddr,
         credentials: Option<Credentials>,
-    ) -> Result<LocalClient, &'static str> {
+    ) -> Result<LocalLogin<'_>, &'static str> {
         let is_local =
             address.ip().to_canonical().is_loopback() || address.ip() == local_address.ip();
         if !is_local && !self.shared().needs_password() {
             return Err(PROTECTED);
         }
-        let (outcome, client) = tokio::sync::oneshot::channel();
         let login = Login {
             address,
             local_address,
             credentials,
-            outcome,
         };
-        self.logins.0.send(login).await.map_err(|_| STOPPING)?;
-        client.await.map_err(|_| STOPPING)?
+        let logins = &*self.logins;
+        Ok(LocalLogin { logins, login })
     }
 }
 
@@ -153,7 +205,7 @@ impl Server {
 pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
     let shared = &core.shared;
     let mut logins = logins.1.lock().await.take().expect("only one core accepts");
-    while let Some(login) = logins.recv().await {
+    while let Some((login, purpose)) = logins.recv().await {
         let client = shared.clients.add(
             login.address,
             login.local_address,
@@ -162,30 +214,55 @@ pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
             usize::MAX,
         );
         let client = client.expect("there is no limit");
-        client.described().library_name = "http".into();
-        let session = Session::new(
+        client.info().library_name = "http".into();
+        let mut session = Session::new(
             Arc::clone(shared),
             Arc::clone(&client),
             Arc::clone(&core.stats),
         );
         let core = Rc::clone(&core);
         tokio::task::spawn_local(async move {
-            serve(session, login, &core).await;
+            let is_admitted = (login.credentials).is_none_or(|it| log_in(&mut session, &it));
+            // The futures are boxed because they are large, and spawning copies a task several times.
+            match purpose {
+                Purpose::Open(outcome) if is_admitted => {
+                    Box::pin(serve(&mut session, outcome, &core)).await;
+                }
+                Purpose::CallOnce(call, outcome) if is_admitted => {
+                    Box::pin(serve_once(&mut session, call, outcome, &core)).await;
+                }
+                Purpose::Open(outcome) => drop(outcome.send(Err(WRONG_PASSWORD))),
+                Purpose::CallOnce(_, outcome) => drop(outcome.send(Err(WRONG_PASSWORD))),
+            }
+            drop(session);
             core.shared.clients.remove(client.id);
         });
     }
 }
 
-async fn serve(mut session: Session, login: Login, core: &CoreServer) {
-    if login
-        .credentials
-        .is_some_and(|credentials| !log_in(&mut session, &credentials))
-    {
-        return drop(login.outcome.send(Err(WRONG_PASSWORD)));
+async fn serve_once(
+    session: &mut Session,
+    (input, limits): Call,
+    mut outcome: Outcome<(Output, bool)>,
+    core: &CoreServer,
+) {
+    let client = session.client();
+    if outcome.is_closed() || client.flags.killed.get() {
+        return;
     }
+    let link = Link {
+        client: &client,
+        caller: Caller::Once(RefCell::new(&mut outcome)),
+    };
+    let output = run(session, &input, limits, &link, core).await;
+    link.note_output(&output, core);
+    drop(outcome.send(Ok((output, session.replies.are_kept))));
+}
+
+async fn serve(session: &mut Session, outcome: Outcome<LocalClient>, core: &CoreServer) {
     let ((calls, mut inbox), (outbox, outputs)) = (mpsc::channel(1), mpsc::channel(1));
     // If the caller has gone, this closes the channels.
-    drop(login.outcome.send(Ok(LocalClient {
+    drop(outcome.send(Ok(LocalClient {
         calls,
         outputs,
         has_written: false,
@@ -193,16 +270,16 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
     let client = session.client();
     let link = Link {
         client: &client,
-        outbox,
+        caller: Caller::Open(&outbox),
     };
     loop {
-        // Anything sent to another client would pass for the reply to its next call.
-        let is_listening = client.flags.monitoring.get() || client.subscriptions() != [0; 3];
+        // Only subscribers and monitors get pushes: any other client would mistake one for the reply to its next call.
+        let is_subscribed = client.flags.monitoring.get() || client.subscriptions() != [0; 3];
         let output = tokio::select! {
             biased;
             () = link.closed() => return,
-            Some((input, limits)) = inbox.recv() => run(&mut session, &input, limits, &link, core).await,
-            () = client.pushed(), if is_listening => {
+            Some((input, limits)) = inbox.recv() => run(session, &input, limits, &link, core).await,
+            () = client.pushed(), if is_subscribed => {
                 let mut messages = Vec::new();
                 client.take_pushes(&mut messages);
                 if messages.is_empty() {
@@ -211,12 +288,10 @@ async fn serve(mut session: Session, login: Login, core: &CoreServer) {
                 Ok(messages)
             }
         };
-        let output_bytes = output.as_ref().map_or(0, Vec::len);
-        core.stats.note_output(output_bytes);
-        client.counters.output_bytes.add(output_bytes);
+        link.note_output(&output, core);
         let has_ended = output.is_err();
         if link
-            .unless_closed(link.outbox.send((output, session.replies.are_kept)))
+            .unless_closed(outbox.send((output, session.replies.are_kept)))
             .await
             .is_err()
             || has_ended
@@ -230,7 +305,8 @@ fn log_in(session: &mut Session, credentials: &Credentials) -> bool {
     let (name, password): (&[u8], &[u8]) = match credentials {
         Credentials::User { name, password } => (name, password),
         Credentials::Token(token) => {
-            // A password may contain a colon, and no part of one may reach the logs as a user name.
+            // A password may itself contain a colon, and no part of a password may be logged as a user name. So split the token only if it
+            // is not the default user's password, and its first part names an existing user.
             let users = &session.shared.users;
             let is_password =
                 session.shared.needs_password() && users.default_user().accepts(token);
@@ -249,18 +325,38 @@ fn log_in(session: &mut Session, credentials: &Credentials) -> bool {
 
 const KILLED: &str = "TRYAGAIN not executed: the node is stopping, or has disconnected this client";
 
-/// What a socket is to a connection.
+/// The channel to a local client's caller, which takes the place of a socket.
 struct Link<'c> {
     client: &'c Client,
-    outbox: mpsc::Sender<(Output, bool)>,
+    caller: Caller<'c>,
+}
+
+enum Caller<'c> {
+    Open(&'c mpsc::Sender<(Output, bool)>),
+    Once(RefCell<&'c mut Outcome<(Output, bool)>>),
+}
+
+impl Caller<'_> {
+    async fn closed(&self) {
+        match self {
+            Caller::Open(outbox) => outbox.closed().await,
+            Caller::Once(outcome) => poll_fn(|it| outcome.borrow_mut().poll_closed(it)).await,
+        }
+    }
 }
 
 impl Link<'_> {
+    fn note_output(&self, output: &Output, core: &CoreServer) {
+        let bytes = output.as_ref().map_or(0, Vec::len);
+        core.stats.note_output(bytes);
+        self.client.counters.output_bytes.add(bytes);
+    }
+
     async fn closed(&self) {
         tokio::select! {
-            // Waiting consumes the signal, which later waits need too.
+            // `killed()` consumes the notification, so raise it again for later waits.
             () = self.client.killed() => self.client.kill(),
-            () = self.outbox.closed() => {}
+            () = self.caller.closed() => {}
         }
     }
 
@@ -283,10 +379,14 @@ async fn run(
     let deadline = Instant::now() + limits.blocking;
     let (mut replies, mut output) = (Vec::new(), Vec::new());
     session.note_activity();
+    session.state.no_touch |= limits.no_touch;
     core.stats.note_input(input.len());
     link.client.note_read(input.len());
     if limits.refuses_writes {
-        session.state.fence.raise(Reply::error(NO_ROOM));
+        session
+            .state
+            .fence
+            .raise(Reply::error(RESPONSES_OVER_BUDGET));
     }
     let too_large = || {
         let mib = limits.reply_bytes >> 20;
@@ -296,7 +396,7 @@ async fn run(
     };
     loop {
         let mut consumed = 0;
-        let step = session.take_commands(input, &mut consumed, &mut output, core);
+        let step = session.dispatch(input, &mut consumed, &mut output, core);
         let taken;
         (taken, input) = input.split_at(consumed);
         let refusal = match session.is_held(&step) {
@@ -311,9 +411,9 @@ async fn run(
                 session.answer(batch, taken, &mut output, core);
                 session.finish(&mut output, core).await;
             }
-            Step::Ask(Asked::Exec(_)) if refusal.is_some() => return Err(CallError::Closed),
-            Step::Ask(_) if let Some(refusal) = refusal => {
-                session.answer_asked(&refusals::reply(refusal), taken, &mut output);
+            Step::Defer(Deferred::Exec(_)) if refusal.is_some() => return Err(CallError::Closed),
+            Step::Defer(_) if let Some(refusal) = refusal => {
+                session.answer_deferred(&refusals::reply(refusal), taken, &mut output);
             }
             Step::NeedsInput => input = &[],
             Step::Submit(mut batch) => {
@@ -327,7 +427,7 @@ async fn run(
                     } else {
                         let mut submitted = pin!(core.core.run_batch(&mut batch));
                         if link.unless_closed(&mut submitted).await.is_err() {
-                            session.note_hang_up();
+                            session.state.note_disconnect(session.waited());
                             submitted.await;
                         }
                     }
@@ -342,38 +442,38 @@ async fn run(
                 session.replies.are_kept = true;
                 let _keys = link.client.blocking_keys.note(&batch);
                 let _blocked = link.client.block();
-                let is_cut_short = Cell::new(false);
+                let has_hit_deadline = Cell::new(false);
                 let over = async {
                     let over = tokio::time::timeout_at(deadline, link.client.wait_over(timeout));
                     over.await.unwrap_or_else(|_| {
-                        is_cut_short.set(true);
+                        has_hit_deadline.set(true);
                         Reply::error(BLOCKED_TOO_LONG)
                     })
                 };
                 let has_reply = tokio::select! {
                     biased;
                     has_reply = session.wait_for_keys(&mut batch, &core.core, over) => has_reply,
-                    () = link.outbox.closed() => return Err(CallError::Closed),
+                    () = link.caller.closed() => return Err(CallError::Closed),
                 };
                 if !has_reply {
                     batch.refuse_wait(Reply::error(KILLED));
-                } else if is_cut_short.get() && !batch.is_served() {
+                } else if has_hit_deadline.get() && !batch.is_served() {
                     session.state.fence.raise(Reply::error(BLOCKED_TOO_LONG));
                 }
                 session.calls.has_waited();
                 session.answer(batch, taken, &mut output, core);
             }
-            Step::Ask(asked @ Asked::Replicas(_)) => {
+            Step::Defer(deferred @ Deferred::Replicas(_)) => {
                 let _blocked = link.client.block();
                 let blocked_in = session.block_in_last_command();
-                let reply = link.unless_closed(Box::pin(asked.carry_out(core))).await?;
+                let reply = link.unless_closed(Box::pin(deferred.execute(core))).await?;
                 drop(blocked_in);
                 session.calls.has_waited();
-                session.answer_asked(&reply, taken, &mut output);
+                session.answer_deferred(&reply, taken, &mut output);
             }
-            Step::Ask(asked) => {
-                let reply = Box::pin(session.carry_out(asked, core)).await;
-                session.answer_asked(&reply, taken, &mut output);
+            Step::Defer(deferred) => {
+                let reply = Box::pin(session.execute(deferred, core)).await;
+                session.answer_deferred(&reply, taken, &mut output);
             }
             Step::Publish(publications) => {
                 let counts = core.publish(&publications).await;
@@ -387,7 +487,7 @@ async fn run(
                 link.unless_closed(Box::pin(session.prepare_searches(core)))
                     .await?;
             }
-            Step::Flush | Step::AwaitRoom { .. } => {}
+            Step::Flush | Step::AwaitBudget { .. } => {}
             Step::Confirm => unreachable!("early reads were not allowed"),
             Step::Pause => {
                 let shared = &core.shared;

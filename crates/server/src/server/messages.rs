@@ -1,6 +1,6 @@
 //! Answers the [messages](coordinator::message) of other nodes.
 
-use base::{Clock, Feature, lock};
+use base::{Clock, lock};
 use coordinator::message::{self, Message};
 use runtime::SystemClock;
 
@@ -10,9 +10,6 @@ use crate::shared::Shared;
 pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
     let pubsub = &shared.pubsub;
     match message {
-        Message::Publish(all) => {
-            return message::encode_counts(pubsub.deliver_and_count(&all).into_iter());
-        }
         Message::Names(kind, pattern) => {
             return message::encode_names(&pubsub.names(kind, pattern));
         }
@@ -60,7 +57,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
         Message::Settings(encoded) => {
             if let Ok(settings) = keyspace::Settings::decode(encoded) {
                 shared.store().hear_settings(settings);
-                shared.departures.wait_blocking();
+                shared.revoked_calls.wait_blocking();
             }
         }
         Message::SettingsChange(version, changes) => {
@@ -70,7 +67,7 @@ pub(crate) fn answer(message: Message<'_>, shared: &Shared) -> Vec<u8> {
             {
                 shared.store().hear_settings(settings);
             }
-            shared.departures.wait_blocking();
+            shared.revoked_calls.wait_blocking();
             return message::encode_done(known.version() >= version);
         }
         Message::Pause(announcement) => {
@@ -104,8 +101,7 @@ pub(crate) fn repeat(shared: &Shared) {
     let pause = shared.pause.change(now, |pauses| pauses.repeat(now));
     let monitor = shared.monitors.tick().then_some(Message::Monitor);
     shared.metrics.collect_samples();
-    let has_families = shared.store().format().has(Feature::Families);
-    let spanning = shared.metrics.usage.tick().filter(|_| has_families);
+    let spanning = shared.metrics.usage.tick();
     let spanning = spanning.inspect(|usage| shared.store().note_spanning(usage.clone()));
     let messages = [
         pause.map(Message::Pause),

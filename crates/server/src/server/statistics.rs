@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{NodeId, lock};
-use commands::Flags;
 use coordinator::message::Message;
+use engine::Flags;
 use runtime::{CrossShardStats, METRICS, MemoryLimit};
 
 use crate::server::Server;
@@ -26,21 +26,21 @@ pub struct Statistics {
 /// A summary that is cheap enough to sample all the time.
 #[derive(Debug)]
 pub struct Load {
-    /// The read-only commands on data.
+    /// The latencies of read-only data commands.
     pub reads: Latencies,
-    /// The other commands on data.
+    /// The latencies of the other data commands.
     pub writes: Latencies,
-    /// From clients.
+    /// The bytes received from clients.
     pub input_bytes: u64,
-    /// To clients.
+    /// The bytes sent to clients.
     pub output_bytes: u64,
-    /// Of this node's replicas.
+    /// The memory that this node's replicas use.
     pub memory_bytes: u64,
-    /// Of the process, where the platform reports it.
+    /// The resident memory of the process, where the platform reports it.
     pub resident_bytes: Option<u64>,
     /// The connected clients.
     pub clients: usize,
-    /// In this node's replicas.
+    /// The number of keys in this node's replicas.
     pub keys: usize,
     /// Transactions and locks; `None` with a single shard.
     pub cross_shard: Option<CrossShardStats>,
@@ -48,22 +48,22 @@ pub struct Load {
     pub errors: u64,
     /// The calls of `RESTORE`.
     pub restores: u64,
-    /// Of the process, where the platform reports it.
+    /// The CPU time of the process, where the platform reports it.
     pub cpu: Option<Duration>,
-    /// The number of log syncs, and their seconds.
+    /// The number of log syncs, and their total time in seconds.
     pub syncs: (u64, f64),
-    /// `maxmemory`, or else the memory guard.
+    /// The limit on this node's data: `maxmemory`, or else the *memory guard*, the automatic limit that applies without it.
     pub memory_limit_bytes: Option<u64>,
-    /// Of the process.
+    /// The memory limit of the process.
     pub resident_limit_bytes: Option<u64>,
-    /// `None` without tiering.
+    /// The state of tiering; `None` if it is off.
     pub tier: Option<runtime::TierStatus>,
-    /// The number of reads from value segments, and their seconds.
+    /// The number of reads from the segment files in which tiering keeps cold values, and their total time in seconds.
     pub tier_reads: (u64, f64),
 }
 
 impl Server {
-    /// See [`Statistics`].
+    /// Collects the full statistics, including the text of `INFO`.
     pub fn statistics(&self) -> Statistics {
         let shared = self.shared();
         let calls = shared.metrics.totals().calls.into_iter();
@@ -88,13 +88,13 @@ impl Server {
         (node, std::mem::take(&mut *lock(&shared.peer_loads)))
     }
 
-    /// See [`Load`].
+    /// Samples the node's current load.
     pub fn load(&self) -> Load {
         let shared = self.shared();
         let totals = shared.metrics.totals();
         let (mut reads, mut writes) = <(Latencies, Latencies)>::default();
         for (name, calls) in &totals.calls {
-            match commands::by_name(name.as_bytes()) {
+            match engine::by_name(name.as_bytes()) {
                 Some(command) if command.spec.flags.contains(Flags::READONLY) => {
                     reads.merge(&calls.latencies);
                 }

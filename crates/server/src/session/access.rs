@@ -1,13 +1,14 @@
-//! The access of a session beyond the check of each command; see [`crate::access`].
+//! Access control for a session beyond the check of each command: logins that this node may have checked against outdated users, and
+//! commands whose user loses the permission while they are blocked. See also [`crate::access`].
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use commands::{Reply, Spec};
 use coordinator::{Batch, Refusal};
+use engine::{Reply, Spec};
 use runtime::Core;
 
-use super::{Asked, Session, Step};
+use super::{Deferred, Session, Step};
 
 const LOGIN_POLL: Duration = Duration::from_millis(5);
 
@@ -36,25 +37,29 @@ impl Session {
         exists && !self.client.flags.revoked.get()
     }
 
-    /// Whether the step must not reach the cluster before [`Session::await_login`].
+    /// Whether the step must wait for [`Session::await_login`]. It must if it would reach the cluster while this node is cut off and cannot
+    /// know whether the client's password was still valid at its login; see `clients::logins`.
     #[inline]
     pub(crate) fn is_held(&self, step: &Step) -> bool {
         self.shared.confirmations.holds(&self.client)
             && match step {
                 Step::Submit(batch) => batch.may_write() || !self.state.stale,
-                Step::Ask(Asked::FanOut(_)) => !self.state.stale,
+                Step::Defer(Deferred::FanOut(_)) => !self.state.stale,
                 Step::Wait { .. }
                 | Step::Publish(_)
                 | Step::Prepare
-                | Step::Ask(
-                    Asked::Configure(_) | Asked::Exec(_) | Asked::Export(_) | Asked::Search(_),
+                | Step::Defer(
+                    Deferred::Configure(_)
+                    | Deferred::Exec(_)
+                    | Deferred::Export(_)
+                    | Deferred::Search(_),
                 ) => true,
                 _ => false,
             }
     }
 
-    /// Waits until the node knows whether the login is valid, as long as a command waits for a leader. Returns the refusal of the
-    /// commands that were taken, unless their user is unchanged.
+    /// Waits until the node knows whether the login is valid, for at most `cluster.patience_ms`. Returns the refusal for the dispatched
+    /// commands if the wait times out, or if the client's user has changed or lost its access meanwhile.
     pub(crate) async fn await_login(&self) -> Option<Refusal> {
         let deadline = Instant::now() + self.shared.store().config().patience;
         while self.shared.confirmations.holds(&self.client) {
@@ -75,18 +80,19 @@ impl Session {
         let login = access
             .is_authenticated()
             .then(|| confirmations.login(password));
-        let mut described = self.client.described();
-        access.user().name().clone_into(&mut described.user);
-        described.login = login;
-        drop(described);
-        // The node may have caught up between the check of the password and this record.
-        if !confirmations.is_in_touch() && confirmations.is_outdated(&self.client, &shared.users) {
-            shared.departures.close(&shared.clients, &self.client);
+        let mut info = self.client.info();
+        access.user().name().clone_into(&mut info.user);
+        info.login = login;
+        drop(info);
+        // Check the login again. A node that learns late of a change of users closes the connections whose logins would now fail. If that
+        // happened after the password was checked but before `info.login` was set, it has missed this client.
+        if !confirmations.is_in_sync() && confirmations.is_outdated(&self.client, &shared.users) {
+            shared.revoked_calls.close(&shared.clients, &self.client);
         }
     }
 
     /// Runs [`Batch::wait`], unless the user has lost the permission since the command arrived. The client must already count as
-    /// blocked, so that a later change can unblock it. Returns false if the client was killed, and nothing was taken for it.
+    /// blocked, so that a later change can unblock it. Returns false if the client was killed, and nothing was popped for it.
     pub(crate) async fn wait_for_keys(
         &self,
         batch: &mut Batch,
@@ -131,14 +137,15 @@ impl Session {
                 () = &mut waiting => {}
             }
         }
-        // An element that was popped before must not be lost.
+        // If an element was popped before the call was cancelled, the client must still get it.
         let is_owed = pops && batch.is_served();
         if is_owed {
             draining.note_pop();
         } else if let Some(refusal) = call.refusal() {
             batch.refuse_wait(refusal);
         } else if is_draining() {
-            // A null reply would claim that the keys are empty.
+            // The node is shutting down. Send no reply, because a null reply would claim that the keys are empty. Instead wait until the
+            // connection is killed.
             drop(blocked);
             while let (withdrawn, false) = (call.withdrawn(), killed.get()) {
                 withdrawn.await;
@@ -147,7 +154,7 @@ impl Session {
         is_owed || !killed.get()
     }
 
-    /// For `WAIT` and `WAITAOF`, whose arguments name no keys.
+    /// Registers the last command as a blocked call. For `WAIT` and `WAITAOF`, whose arguments name no keys.
     pub(crate) fn block_in_last_command(&self) -> Option<BlockedIn<'_>> {
         self.calls
             .accepted

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use base::Clock;
-use commands::Command;
 use coordinator::cluster::{Router, Routing, Topology};
+use engine::Command;
 use runtime::SystemClock;
 
-use super::taking::{Outcome, Taking};
-use super::{Asked, Origin, Session};
+use super::dispatch::{Dispatcher, Outcome};
+use super::{Deferred, Origin, Session};
 use crate::clients::Client;
 use crate::ports::cluster_port::ClusterPort;
 use crate::shared::Shared;
@@ -17,7 +17,7 @@ use crate::stats::Counted;
 /// The state that only a session on the cluster port has.
 pub(super) struct ClusterSession {
     port: Arc<ClusterPort>,
-    /// That of the router's topology.
+    /// The version of the router's topology.
     version: u64,
     router: Router,
 }
@@ -36,9 +36,9 @@ impl ClusterSession {
         })
     }
 
-    /// To be called before each round.
+    /// Updates the router's topology. Call it before each round.
     pub(super) fn refresh(&mut self, client: &Client) {
-        self.router.is_anonymous = client.described().is_anonymous();
+        self.router.is_anonymous = client.info().is_anonymous();
         let version = self.port.version();
         if version != self.version {
             (self.version, self.router.topology) = (version, self.port.topology());
@@ -52,7 +52,8 @@ impl Session {
         matches!(self.origin, Origin::ClusterPort(_))
     }
 
-    /// See [`Router::is_at_deputy`].
+    /// Whether the client sees this node as the *deputy*: a replica that is shown to some client libraries as a second primary, because
+    /// they can replace a dead primary only by asking another one. See [`Router::is_at_deputy`].
     pub(super) fn is_at_deputy(&self) -> bool {
         matches!(&self.origin, Origin::ClusterPort(it) if it.router.is_at_deputy(&self.state))
     }
@@ -68,10 +69,10 @@ impl Session {
     }
 }
 
-impl Taking<'_> {
-    /// Takes a data command, unless it runs as on the ordinary port.
+impl Dispatcher<'_> {
+    /// Redirects or fans out a data command. Returns `None` if the command runs as on the ordinary port.
     #[inline(never)]
-    pub(super) fn take_on_cluster_port(
+    pub(super) fn dispatch_on_cluster_port(
         &mut self,
         session: &mut Session,
         command: &'static Command,
@@ -91,7 +92,7 @@ impl Taking<'_> {
             }
             Routing::FanOut(call) if self.round.settle() => {
                 self.current = Some(counted);
-                Some(session.defer(Asked::FanOut(Box::new(call))))
+                Some(session.defer(Deferred::FanOut(Box::new(call))))
             }
             Routing::FanOut(_) => Some(Outcome::Later),
         }

@@ -9,12 +9,12 @@ use std::io::{self, BufWriter, ErrorKind, Seek, Write};
 use std::sync::Arc;
 use std::time::Instant;
 
-use base::{Clock, Feature, ShardId};
-use commands::{ExportedConfig, RdbFile, Reply};
+use base::{Clock, ShardId};
 use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::capture::CaptureError;
 use coordinator::refusals;
 use coordinator::searching::current_definitions;
+use engine::{ExportedConfig, RdbFile, Reply};
 use keyspace::{PlainSnapshot, Settings, ShardState};
 use platform::temporary::TemporaryFile;
 use runtime::{CAPTURES_MAX, CapturedShard, Core, Store, SystemClock};
@@ -30,7 +30,7 @@ const QUEUED_CHUNKS: usize = 4;
 
 static RUNNING: Semaphore = Semaphore::const_new(CAPTURES_MAX);
 
-/// What goes into the file.
+/// The parts that an export includes.
 #[derive(Clone, Copy)]
 pub(crate) struct Export {
     pub(crate) functions_only: bool,
@@ -38,7 +38,8 @@ pub(crate) struct Export {
     pub(crate) settings: bool,
 }
 
-/// The content of a file without keys. It is how `piccolo import` reads the exact definitions of search indexes.
+/// The content of an export without keys (`rdb-filter-only functions`): function libraries and the definitions of search indexes.
+/// `piccolo import` requests such a file to get the exact definitions.
 struct Keyless {
     /// The payload of `FUNCTION DUMP`.
     libraries: Vec<u8>,
@@ -89,7 +90,7 @@ impl Export {
                 let code = match error {
                     CaptureError::Unavailable(_) => "CLUSTERDOWN",
                     CaptureError::Disk(_) => "MISCONF",
-                    CaptureError::OldFormat | CaptureError::Cancelled => "ERR",
+                    CaptureError::Cancelled => "ERR",
                 };
                 // The client may have disconnected.
                 sender
@@ -131,24 +132,25 @@ impl Export {
     }
 }
 
-/// The file that an export would give, with users and settings, of shards that do not run.
+/// Writes an RDB file like that of an export, with users and settings, from the states of stopped shards.
 pub struct StatesFile<W>(RdbFile<W>);
 
 impl<W: Write> StatesFile<W> {
-    /// With a pattern, it holds nothing but the keys that match. `out` should be buffered.
+    /// Begins the file. With a pattern, it holds only the matching keys. `out` should be buffered.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// Writing to `out` failed.
     pub fn new(out: W, pattern: Option<&[u8]>) -> io::Result<StatesFile<W>> {
         let mut file = RdbFile::new(out, SystemClock.now())?;
         file.pattern = pattern.map(Vec::from);
         Ok(StatesFile(file))
     }
 
-    /// Adds a shard at that log index. Its snapshot passes through a temporary file, so that it is in memory only once.
+    /// Adds a shard whose state is at log index `index`. The state is first written to a temporary snapshot file and dropped, so that its
+    /// data is never in memory twice.
     ///
     /// # Errors
-    /// Those of both files, or a cold value is damaged.
+    /// I/O on the output or the temporary file failed, or a cold value is damaged.
     pub fn add(&mut self, shard: ShardId, index: u64, mut state: ShardState) -> io::Result<()> {
         let (mut snapshot, mut chunk, mut is_done) = (TemporaryFile::create()?, Vec::new(), false);
         state.begin_snapshot();
@@ -179,7 +181,7 @@ impl<W: Write> StatesFile<W> {
     /// Ends the file.
     ///
     /// # Errors
-    /// Those of the output.
+    /// Writing to the output failed.
     pub fn finish(self) -> io::Result<()> {
         self.0.finish()?.flush()
     }
@@ -191,14 +193,12 @@ async fn read_keyless(core: &Core) -> Result<Keyless, Reply<'static>> {
     }
     Ok(Keyless {
         libraries: coordinator::libraries::dump(core).await?,
-        definitions: match core.store().format().lacks(Feature::Search) {
-            true => Settings::default(),
-            false => current_definitions(core).await?,
-        },
+        definitions: current_definitions(core).await?,
     })
 }
 
-/// The default user is left out while it only follows each node's configuration file.
+/// The name and rules of each ACL user. The default user is left out unless the cluster has stored rules or a `requirepass` for it: until
+/// then it is defined only by each node's configuration file.
 fn users(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
     let password = settings.get("requirepass").map(String::from_utf8_lossy);
     let has_default = password.is_some() || settings.get(&setting_of(DEFAULT)).is_some();
@@ -216,7 +216,7 @@ fn users(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
         .collect()
 }
 
-/// `requirepass` is exported as the default user's password.
+/// The settings that the cluster has stored. `requirepass` is left out, because `users` exports it as the default user's password.
 fn changed_settings(settings: &Settings) -> Vec<(Vec<u8>, Vec<u8>)> {
     let is_setting =
         |name: &str| name != "requirepass" && table::by_name(name.as_bytes()).is_some();

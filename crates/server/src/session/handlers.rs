@@ -1,4 +1,4 @@
-//! Commands of the connection and of the node: those that no keyspace answers.
+//! The table of session commands: those about the connection or the node, which no shard executes.
 
 mod acl;
 mod argument;
@@ -33,11 +33,10 @@ mod transactions;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::Catalog;
+use engine::{Categories, Flags, Reply, Role, Spec, Traits};
 
 use crate::session::Session;
-use crate::shared::Shared;
 
 pub(crate) use authentication::authenticate;
 pub(crate) use client::{ClientsQuery, answer_clients, line as client_line};
@@ -50,26 +49,22 @@ pub(crate) use searching::{Searching, drop_indexes};
 pub(crate) use sentinel::SentinelLookup;
 pub(crate) use sync::SyncOptions;
 
-/// The version of Redis whose commands clients may use. It follows the cluster's format.
-fn redis_version(shared: &Shared) -> &'static str {
-    commands::redis_version(shared.store().format())
-}
+/// The version of Redis whose commands clients may use.
+pub const REDIS_VERSION: &str = engine::redis_version(base::Format::LATEST);
 
-/// What runs a command: a call that [`Spec::check`] has accepted.
+/// A handler. Its arguments have passed [`Spec::check`].
 type Run = fn(&mut Session, &[&[u8]]) -> Reply<'static>;
 
-/// A command, or a subcommand, that the session answers itself. Adding one touches the file of its
-/// subject alone.
+/// A command or subcommand that the session executes itself. Adding one changes only the file of its subject.
 #[derive(Clone, Copy)]
 pub(crate) struct SessionCommand {
-    /// What `COMMAND` and the documentation tell. `no_auth` among its flags lets a client that has
-    /// yet to show its password use it.
+    /// The metadata for `COMMAND` and the manual. The `no_auth` flag allows the command before authentication.
     pub(crate) spec: Spec,
-    /// Runs it.
+    /// The handler.
     pub(crate) run: Run,
 }
 
-/// All of them, by subject.
+/// All session commands, by subject.
 const SUBJECTS: &[&[SessionCommand]] = &[
     connection::COMMANDS,
     authentication::COMMANDS,
@@ -98,23 +93,23 @@ const SUBJECTS: &[&[SessionCommand]] = &[
     searching::COMMANDS,
 ];
 
-/// The data commands and these, with their subcommands.
+/// All data commands and session commands, with their subcommands.
 pub(crate) static CATALOG: LazyLock<Catalog> =
     LazyLock::new(|| Catalog::new(all().map(|command| &command.spec)));
 
-/// The command of that name, in any case.
+/// The session command with this name, ignoring case.
 pub(crate) fn by_name(name: &[u8]) -> Option<&'static SessionCommand> {
-    // Few names have the same initial and length, and a look at all of them shows in MULTI, EXEC and PUBLISH.
+    // Indexed by first letter: a scan of all names measurably slows MULTI, EXEC and PUBLISH.
     static BY_INITIAL: LazyLock<[Vec<&SessionCommand>; 32]> = LazyLock::new(|| {
         let of =
             |index| all().filter(move |command| initial(command.spec.name.as_bytes()) == index);
         std::array::from_fn(|index| of(index).collect())
     });
-    let mut alike = BY_INITIAL[initial(name)].iter().copied();
-    alike.find(|command| command.spec.name.as_bytes().eq_ignore_ascii_case(name))
+    let mut candidates = BY_INITIAL[initial(name)].iter().copied();
+    candidates.find(|command| command.spec.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// The same number below 32 for both cases of the first letter.
+/// A bucket index below 32 from the first letter, ignoring case.
 fn initial(name: &[u8]) -> usize {
     name.first().map_or(0, |letter| usize::from(letter % 32))
 }
@@ -124,7 +119,8 @@ pub(crate) fn all() -> impl Iterator<Item = &'static SessionCommand> {
     SUBJECTS.iter().copied().flatten()
 }
 
-/// Whether it is a write in the sense of [`coordinator::Fence`].
+/// Whether the session command changes the cluster, so that a raised [`coordinator::Fence`] refuses it like a write: it must not run after
+/// an earlier command of its pipeline was refused.
 pub(crate) fn changes_cluster(spec: &Spec) -> bool {
     matches!(
         spec.role,
@@ -137,20 +133,20 @@ pub(crate) fn role_of(name: &[u8]) -> Role {
     by_name(name).map_or(Role::Plain, |command| command.spec.role)
 }
 
-/// Whether this is the first line or a header of an HTTP request. A web page can make a browser send
-/// such to this port, with commands in what follows.
+/// Whether this is the first line or a header of an HTTP request. A web page can make a browser send one to this port, with commands in its
+/// body.
 pub(crate) fn is_http(name: &[u8]) -> bool {
     [&b"post"[..], b"host:"]
         .iter()
         .any(|word| name.eq_ignore_ascii_case(word))
 }
 
-/// The records of what a container holds, for [`Spec::subcommands`].
+/// The specs of a container's subcommands, for [`Spec::subcommands`].
 const fn specs<const COUNT: usize>(subcommands: &[SessionCommand]) -> [Spec; COUNT] {
     specs_with(subcommands, Traits::NONE)
 }
 
-/// The same with traits that all of them have.
+/// As [`specs`], and adds the `shared` traits to each.
 const fn specs_with<const COUNT: usize>(
     subcommands: &[SessionCommand],
     shared: Traits,
@@ -166,7 +162,7 @@ const fn specs_with<const COUNT: usize>(
     specs
 }
 
-/// Runs the one of `subcommands` that a call of their container names.
+/// Runs the subcommand that `args` names.
 fn run_subcommand(
     subcommands: &[SessionCommand],
     session: &mut Session,
@@ -183,7 +179,7 @@ fn run_subcommand(
     (command.run)(session, args)
 }
 
-/// What most commands for administrators have in common.
+/// The base spec of most administrative commands.
 const ADMINISTRATION: Spec = Spec {
     flags: Flags::ADMIN
         .with(Flags::NOSCRIPT)
@@ -195,7 +191,7 @@ const ADMINISTRATION: Spec = Spec {
     ..Spec::EMPTY
 };
 
-/// What most containers have in common.
+/// The base spec of most containers, which are commands with subcommands.
 const CONTAINER: Spec = Spec {
     arity: -2,
     group: "server",
@@ -203,7 +199,7 @@ const CONTAINER: Spec = Spec {
     ..Spec::EMPTY
 };
 
-/// The record of a container's `HELP`; name, group and version are to be added.
+/// The base spec of a container's `HELP`, without name and group.
 const HELP: Spec = Spec {
     arity: 2,
     flags: Flags::LOADING.with(Flags::STALE),
@@ -222,19 +218,19 @@ const fn help_of(name: &'static str, group: &'static str) -> SessionCommand {
     SessionCommand { spec, run: help }
 }
 
-/// The same in the ACL category `connection`.
+/// As [`help_of`], in the ACL category `connection`.
 const fn connection_help(name: &'static str, group: &'static str) -> SessionCommand {
     let mut help = help_of(name, group);
     help.spec.categories = Categories::CONNECTION;
     help
 }
 
-/// `HELP` of any container: its subcommands with their arguments and what they do.
+/// `HELP` of any container: lists its subcommands with their syntax and summary.
 fn help(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     static LINES: LazyLock<BTreeMap<&str, Vec<String>>> = LazyLock::new(|| {
         let containers = all().filter(|command| !command.spec.subcommands.is_empty());
         containers
-            .map(|command| (command.spec.name, commands::help::lines(&command.spec)))
+            .map(|command| (command.spec.name, engine::help::lines(&command.spec)))
             .collect()
     });
     let container = by_name(args[0]).expect("it was just found by this name");
@@ -242,7 +238,7 @@ fn help(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     Reply::Array(lines.iter().map(|line| Reply::Simple(line)).collect())
 }
 
-/// Whether a call waits for the end of the load.
+/// Whether a call waits until the node has loaded its data.
 #[cold]
 pub(crate) fn awaits_load(args: &[&[u8]]) -> bool {
     let command = args.first().and_then(|name| by_name(name));
@@ -252,9 +248,9 @@ pub(crate) fn awaits_load(args: &[&[u8]]) -> bool {
     })
 }
 
-/// The record that a call falls under, if it is one.
+/// The spec of the called command or subcommand; `None` if the call is unknown or malformed.
 pub(crate) fn called(args: &[&[u8]]) -> Option<&'static Spec> {
-    let data = commands::by_name(args[0]).map(|command| &command.spec);
+    let data = engine::by_name(args[0]).map(|command| &command.spec);
     let spec = data.or_else(|| by_name(args[0]).map(|command| &command.spec))?;
     spec.check(args).ok()
 }

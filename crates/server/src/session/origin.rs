@@ -1,14 +1,14 @@
-//! How a client came to this node, and what follows from that for its session.
+//! How a client reached this node, and the rules that follow for its session.
 
 use base::Clock;
-use commands::{Reply, Role, Spec, Traits};
+use engine::{Reply, Role, Spec, Traits};
 use runtime::SystemClock;
 
 use super::Session;
 use super::cluster::ClusterSession;
 use crate::messaging::pubsub::Kind;
 
-/// Per connection on the Sentinel port, which needs no password.
+/// The limit of subscriptions per connection on the Sentinel port, which needs no password.
 const SUBSCRIPTIONS_MAX: usize = 32;
 
 /// How a client came to this node.
@@ -17,7 +17,7 @@ pub(super) enum Origin {
     InProcess,
     /// By a configured address.
     Direct,
-    /// By a Sentinel lookup.
+    /// By an address that a Sentinel lookup returned. This is inferred from the lookups of the client's host.
     Referred,
     /// To `redis.sentinel_port`.
     SentinelPort,
@@ -26,7 +26,7 @@ pub(super) enum Origin {
 }
 
 impl Session {
-    /// To be called before a connection's first command.
+    /// Determines the origin. Call it before a connection's first command.
     pub(crate) fn detect_origin(&mut self) {
         let sentinel = &self.shared.sentinel;
         let port = self.client.local_address.port();
@@ -51,7 +51,8 @@ impl Session {
         } else {
             self.origin = Origin::Direct;
         }
-        // A Sentinel lookup from the same host was not this client's.
+        // A client on the cluster port does not use Sentinel. If its host has recently made a Sentinel lookup, that was another client, so
+        // override `Origin::Referred`.
         if let Some(cluster) = ClusterSession::on_port(&self.shared, port) {
             self.client.flags.on_cluster_port.set(true);
             self.origin = Origin::ClusterPort(cluster);
@@ -60,7 +61,8 @@ impl Session {
         self.replies.has_socket = true;
     }
 
-    /// The client has sent `ROLE`.
+    /// Handles `ROLE`, which Sentinel clients send to verify a master, also one whose address they have cached. Marks the client as
+    /// `Origin::Referred` if a Sentinel lookup has referred its host to this node, however long ago.
     pub(crate) fn note_role_check(&mut self) {
         if matches!(self.origin, Origin::Direct)
             && self
@@ -80,8 +82,8 @@ impl Session {
         matches!(self.origin, Origin::SentinelPort)
     }
 
-    /// Whether the connection is to be closed at the end of its pipeline. One that only monitors the node or accepts stale
-    /// reads stays.
+    /// Whether the connection must close at the end of its pipeline, so that its client repeats Sentinel discovery. A client that only
+    /// monitors the node or accepts stale reads stays connected.
     #[inline]
     pub(crate) fn must_rediscover(&self) -> bool {
         matches!(self.origin, Origin::Referred)
@@ -90,15 +92,16 @@ impl Session {
             && (self.uses_cluster || !self.subscriptions.is_empty())
     }
 
-    /// Whether the connection is closed in place of this reply to a Sentinel lookup.
-    pub(crate) fn is_turned_away(&self, reply: &Reply<'_>) -> bool {
+    /// Whether to close the connection instead of sending `reply` to a Sentinel lookup that found no master. Predis tries its next Sentinel
+    /// only if the connection closes. A client that has sent `INFO` may be monitoring this node, and stays connected.
+    pub(crate) fn closes_on_lookup(&self, reply: &Reply<'_>) -> bool {
         *reply == Reply::NullArray
             && !self.client.flags.inspects.get()
             && self
                 .shared
                 .sentinel
                 .discovery()
-                .turns_lookups_away(SystemClock.monotonic())
+                .closes_on_failed_lookup(SystemClock.monotonic())
     }
 
     /// Replaces the ACL check on the Sentinel port.

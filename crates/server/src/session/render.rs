@@ -1,7 +1,7 @@
-//! Replies as the bytes of a protocol version.
+//! Encodes replies in RESP2 or RESP3.
 
 use base::DoubleText;
-use commands::Reply;
+use engine::Reply;
 use resp::Protocol;
 use resp::encode;
 
@@ -18,7 +18,7 @@ pub(crate) fn render(reply: &Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     }
 }
 
-/// The same, but frees each element before it copies the next one, so that a large reply never exists twice.
+/// As [`render`], but frees each element before it copies the next one, so that a large reply never exists twice.
 #[cold]
 pub(crate) fn render_freeing(reply: Reply<'_>, protocol: Protocol, out: &mut Vec<u8>) {
     if let Reply::ByProtocol(both) = reply {

@@ -1,11 +1,13 @@
 //! How replies reach a connection's output: its protocol, `CLIENT REPLY`, the pushes around a reply, and the output limit.
+//!
+//! The *budget of all clients* is `maxmemory-clients`, which limits their buffers together; see `clients::memory`.
 
 use std::sync::Arc;
 use std::time::Instant;
 
 use base::Clock;
 use base::spare::{GRANTED_BYTES, Spare, WAIT};
-use commands::Reply;
+use engine::Reply;
 use resp::Protocol;
 use runtime::SystemClock;
 
@@ -18,62 +20,63 @@ use crate::clients::Client;
 pub(super) enum Unwritten {
     OverLimit,
     NoMemory,
-    /// The read runs again after [`Replies::take_wait`].
-    NoRoom,
+    /// The reply does not fit the budget of all clients yet. The read runs again after [`Replies::take_wait`].
+    OverBudget,
 }
 
 impl Unwritten {
-    /// The reply that takes its place.
+    /// The error that replaces the reply.
     pub(super) fn reply(self) -> Reply<'static> {
         match self {
             Unwritten::OverLimit => Reply::refusal(
                 "OOM the reply exceeds redis.output_buffer_limit or client-output-buffer-limit; ask for less at once",
             ),
-            Unwritten::NoMemory | Unwritten::NoRoom => commands::transient::SHORT_OF_MEMORY,
+            Unwritten::NoMemory | Unwritten::OverBudget => engine::transient::SHORT_OF_MEMORY,
         }
     }
 }
 
-/// Which replies the client does without (`CLIENT REPLY`).
+/// The mode set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Silence {
-    /// It wants all.
-    None,
-    /// Not the next one.
-    Next,
-    /// It wants none.
-    All,
+pub(crate) enum ReplyMode {
+    /// All replies are sent.
+    On,
+    /// The next reply is suppressed.
+    Skip,
+    /// All replies are suppressed.
+    Off,
 }
 
-/// See the module.
+/// The output state of one session.
 pub(crate) struct Replies {
     client: Arc<Client>,
     pub(crate) protocol: Protocol,
     /// Set by a command after whose reply the connection ends.
     pub(crate) closing: Option<&'static str>,
-    /// Replies to one command that has more than one: these come before the one that it gives.
-    pub(crate) several: Vec<Reply<'static>>,
+    /// For a command with several replies: those that precede the one that its handler returns.
+    pub(crate) leading: Vec<Reply<'static>>,
     /// Messages that come before the replies of the current command.
     pub(super) pushes_before: Vec<u8>,
-    /// Messages and surplus confirmations that come after the reply to EXEC.
+    /// Output that follows the reply to `EXEC`: messages, and the extra confirmations of a queued `SUBSCRIBE` or `UNSUBSCRIBE` with several
+    /// channels.
     pub(super) pushes_after: Vec<u8>,
-    pub(super) silence: Silence,
-    /// Whether the reply of the current command is left out.
+    pub(super) reply_mode: ReplyMode,
+    /// Whether the reply of the current command is suppressed.
     pub(super) silent: bool,
-    /// How many replies of [`Step::Submit`](super::Step::Submit) are left out, the first ones.
-    pub(super) left_out: usize,
-    /// They may carry data that a write has removed, so the output limit must not drop them.
+    /// The number of suppressed replies at the start of the batch of [`Step::Submit`](super::Step::Submit).
+    pub(super) suppressed: usize,
+    /// The replies may carry data that a write has removed, so the output limit must not drop them.
     pub(crate) are_kept: bool,
-    /// The next replies have waited in vain for those of other clients, so large ones are refused.
-    pub(crate) lacks_room: bool,
+    /// The wait for the budget of all clients has timed out, so the next large replies are refused.
+    pub(crate) is_over_budget: bool,
     /// Whether the output waits for a socket, and so counts towards the budget of all clients.
     pub(super) has_socket: bool,
     limit_bytes: usize,
     /// Output up to this size needs no [`Replies::admit`].
     small_bytes: usize,
-    /// The size of a reply that has found no room.
+    /// The size of a reply that did not fit the budget.
     awaited_bytes: Option<usize>,
-    /// The end of the wait for that, which lasts over several attempts.
+    /// The deadline for that reply, which lasts over several attempts.
     waits_until: Option<Instant>,
 }
 
@@ -83,14 +86,14 @@ impl Replies {
             client,
             protocol: Protocol::Resp2,
             closing: None,
-            several: Vec::new(),
+            leading: Vec::new(),
             pushes_before: Vec::new(),
             pushes_after: Vec::new(),
-            silence: Silence::None,
+            reply_mode: ReplyMode::On,
             silent: false,
-            left_out: 0,
+            suppressed: 0,
             are_kept: false,
-            lacks_room: false,
+            is_over_budget: false,
             has_socket: false,
             limit_bytes,
             small_bytes: limit_bytes.min(GRANTED_BYTES),
@@ -104,50 +107,50 @@ impl Replies {
         (self.limit_bytes, self.small_bytes) = (bytes, bytes.min(GRANTED_BYTES));
     }
 
-    /// `RESET`.
+    /// Applies `RESET`.
     pub(super) fn reset(&mut self) {
         self.set_protocol(Protocol::Resp2);
-        if self.silence == Silence::All {
-            (self.silence, self.silent) = (Silence::None, false);
+        if self.reply_mode == ReplyMode::Off {
+            (self.reply_mode, self.silent) = (ReplyMode::On, false);
         }
     }
 
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
-        self.client.described().resp3 = protocol == Protocol::Resp3;
+        self.client.info().resp3 = protocol == Protocol::Resp3;
     }
 
-    /// What the client wants from this command on, whose own reply falls under it.
-    pub(crate) fn set_silence(&mut self, wanted: Silence) {
-        self.silent = wanted != Silence::None;
-        if wanted != Silence::Next || self.silence != Silence::All {
-            self.silence = wanted;
+    /// Applies `CLIENT REPLY`. The new mode also covers the reply of that command.
+    pub(crate) fn set_reply_mode(&mut self, wanted: ReplyMode) {
+        self.silent = wanted != ReplyMode::On;
+        if wanted != ReplyMode::Skip || self.reply_mode != ReplyMode::Off {
+            self.reply_mode = wanted;
         }
     }
 
     /// Decides whether the next command gets a reply.
     #[inline(always)]
     pub(super) fn begin_command(&mut self) {
-        self.silent = self.silence != Silence::None;
-        if self.silence == Silence::Next {
-            self.silence = Silence::None;
+        self.silent = self.reply_mode != ReplyMode::On;
+        if self.reply_mode == ReplyMode::Skip {
+            self.reply_mode = ReplyMode::On;
         }
     }
 
-    /// The messages that wait for the client come before the replies of the current command.
+    /// Moves the client's queued messages ahead of the replies of the current command.
     pub(crate) fn take_pushes_first(&mut self) {
         self.client.take_pushes(&mut self.pushes_before);
     }
 
-    /// Gives the last of the replies to a command that has several back as the one that it gives. They are pushes, which
-    /// come even to a client that wants no replies.
-    pub(crate) fn last_of_several(&mut self) -> Reply<'static> {
+    /// Removes the last reply from `leading`, for the handler to return. These replies are pushes, so `CLIENT REPLY OFF` does not suppress
+    /// them.
+    pub(crate) fn pop_last_reply(&mut self) -> Reply<'static> {
         self.silent = false;
-        self.several.pop().unwrap_or(Reply::Null)
+        self.leading.pop().unwrap_or(Reply::Null)
     }
 
-    /// Appends a reply, unless it exceeds the output limit, or it is large and there is no memory for it. That is checked only
-    /// with `spare`, for a reply that can be asked for again.
+    /// Appends a reply, unless it exceeds the output limit, or it is large and there is no memory for it. Memory is checked only with
+    /// `spare`, which is given for a read that can run again.
     #[inline(always)]
     pub(super) fn write(
         &mut self,
@@ -163,8 +166,8 @@ impl Replies {
         Ok(())
     }
 
-    /// Admits a reply of that size to the output. It counts towards the budget of all clients before it is written, so that others
-    /// give way in time.
+    /// Admits a reply of `bytes` to the output. It counts towards the budget of all clients before it is written, so that other clients are
+    /// evicted in time.
     #[cold]
     pub(super) fn admit(
         &mut self,
@@ -176,14 +179,16 @@ impl Replies {
             return Err(Unwritten::OverLimit);
         }
         let waits_until = self.waits_until.take();
-        if spare.is_some_and(|it| !it.covers(bytes)) || self.lacks_room && bytes > GRANTED_BYTES {
+        if spare.is_some_and(|it| !it.covers(bytes)) || self.is_over_budget && bytes > GRANTED_BYTES
+        {
             return Err(Unwritten::NoMemory);
         }
-        // Sending the output takes it off the account.
+        // Charge the client's account only for output that goes to a socket, because only writing to the socket releases the charge.
         if self.has_socket && !self.silent {
-            if spare.is_some() && !self.client.account.has_room(bytes) {
+            if spare.is_some() && !self.client.account.fits_budget(bytes) {
                 let now = Instant::now();
-                // An older one is of a read whose reply has become small.
+                // Keep the deadline from the earlier attempts of this read. Ignore one that expired more than `WAIT` ago: it was left by
+                // another read, whose reply was small on its retry and so never came here to clear it.
                 let until = waits_until
                     .filter(|it| now < *it + WAIT)
                     .unwrap_or(now + WAIT);
@@ -191,29 +196,31 @@ impl Replies {
                     return Err(Unwritten::NoMemory);
                 }
                 (self.awaited_bytes, self.waits_until) = (Some(bytes), Some(until));
-                return Err(Unwritten::NoRoom);
+                return Err(Unwritten::OverBudget);
             }
             self.awaited_bytes = None;
-            // The wait for the reply must not count as a stall.
+            // Reset the idle time. Otherwise the time that the client waited for this reply would make it look like a client that does not
+            // read, which can be evicted.
             self.client.note_activity(SystemClock.now());
             self.client.account.hold_reply(output_bytes + bytes);
         }
         Ok(())
     }
 
-    /// The step after [`Unwritten::NoRoom`].
+    /// After [`Unwritten::OverBudget`], takes the step that waits until the reply fits the budget of all clients.
     pub(super) fn take_wait(&mut self) -> Option<Step> {
         let (bytes, until) = self.awaited_bytes.take().zip(self.waits_until)?;
-        Some(Step::AwaitRoom { bytes, until })
+        Some(Step::AwaitBudget { bytes, until })
     }
 
-    /// A shard of a format before 3 has dropped replies.
+    /// Closes the connection because a leader has dropped replies that were too large. Only a leader that still believes the cluster to be
+    /// in format 2 or earlier does that.
     #[cold]
     pub(super) fn close_for_lost_replies(&mut self) {
         tracing::warn!(
             client = self.client.id,
             address = %self.client.address,
-            "disconnecting a client: the replies to its pipeline are too large; upgrade all nodes"
+            "disconnecting a client: the replies to its pipeline are too large"
         );
         self.closing = Some("its replies are too large");
     }

@@ -1,9 +1,10 @@
-//! What a session learns from its scripts: how many commands they call, and which keys those read.
+//! Observes a session's scripts: counts the commands that they call, and tracks the keys that those read.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base::lock;
-use commands::{Flags, ScriptEvent, ScriptObserver, Spec, Traced};
+use engine::{Flags, ScriptEvent, ScriptObserver, Spec, Traced};
 
 use super::Session;
 use super::handlers::{CATALOG, called, is_parameter};
@@ -11,20 +12,18 @@ use crate::access::audit::Call;
 use crate::clients::Client;
 use crate::shared::Shared;
 
-/// The declared keys of the scripts that a tracking client waits for; `None` if their reads are not to be tracked.
+/// Whether `CLIENT TRACKING` records the keys that the client's scripts in flight read.
 #[derive(Default)]
-pub(super) struct TrackedScripts(Mutex<Option<Vec<Vec<u8>>>>);
+pub(super) struct TrackedScripts(AtomicBool);
 
 impl TrackedScripts {
-    pub(super) fn add<'k>(&self, declared: impl Iterator<Item = &'k [u8]>) {
-        let mut keys = lock(&self.0);
-        keys.get_or_insert_default()
-            .extend(declared.map(<[u8]>::to_vec));
+    pub(super) fn add(&self) {
+        self.0.store(true, Ordering::SeqCst);
     }
 
-    /// All scripts are answered. Returns whether any was tracked.
+    /// Call it when all scripts are answered. Returns whether any was tracked.
     pub(super) fn clear(&self) -> bool {
-        lock(&self.0).take().is_some()
+        self.0.swap(false, Ordering::SeqCst)
     }
 }
 
@@ -42,18 +41,14 @@ impl Session {
                     _ => {}
                 }
                 let tracking = &shared.tracking;
-                if !client.flags.reading.get() {
+                if !client.flags.reading.get() || !tracked.0.load(Ordering::SeqCst) {
                     return;
                 }
-                match (event, &mut *lock(&tracked.0)) {
-                    (_, None) | (ScriptEvent::Finished(_) | ScriptEvent::Committed(_), _) => {}
-                    (ScriptEvent::Forwarded, Some(declared)) => {
-                        tracking.note(&client, declared.iter().map(Vec::as_slice));
-                        declared.clear();
-                    }
-                    (ScriptEvent::Delegated, Some(_)) => tracking.record_changes(&client, true),
-                    (ScriptEvent::Read(keys), Some(_)) => tracking.note_late(&client, keys),
-                    (ScriptEvent::Called(args), Some(_)) => {
+                match event {
+                    ScriptEvent::Finished(_) | ScriptEvent::Committed(_) => {}
+                    ScriptEvent::Delegated => tracking.record_changes(&client, true),
+                    ScriptEvent::Read(keys) => tracking.note_late(&client, keys),
+                    ScriptEvent::Called(args) => {
                         if let Some(spec) = called(args)
                             && spec.flags.contains(Flags::READONLY)
                         {
@@ -96,9 +91,9 @@ fn report(trace: &[u8], client: &Client, shared: &Shared) {
     }
 }
 
-/// Logs an administrative command that a script has called. A trace has no arguments.
+/// Logs an administrative command that a script has called. The script's trace has only the command's name, so no arguments are logged.
 fn audit(spec: &Spec, is_refused: bool, client: &Client, shared: &Shared) {
-    let (name, user) = (spec.name.to_uppercase(), client.described().user.clone());
+    let (name, user) = (spec.name.to_uppercase(), client.info().user.clone());
     let call = Call {
         spec,
         args: &[name.as_bytes(), b"(in a script)"],

@@ -1,17 +1,17 @@
-//! Commands of the connection inside MULTI: they are queued by the coordinator, and run here once EXEC has succeeded.
+//! Session commands inside MULTI: they are queued by the coordinator, and run here once EXEC has succeeded.
 //!
-//! They run in order. A change of settings or users is committed before the next one runs, and its outcome is its reply.
+//! The commands run in order. A change of settings or users is committed before the next one runs, and its outcome is its reply.
 
 use std::vec;
 
-use commands::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
-use coordinator::searching::{self, Prepared};
+use coordinator::searching::Prepared;
 use coordinator::{LocalCall, Taken};
+use engine::{DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 use platform::Stopwatch;
 
-use super::listening::{count_reply, subscribes};
-use super::taking::{Outcome, Taking};
-use super::{Asked, Session};
+use super::dispatch::{Dispatcher, Outcome};
+use super::pubsub::{count_reply, subscribes};
+use super::{Deferred, Session};
 use crate::messaging::pubsub::{Joining, Publications};
 use crate::session::handlers::{self, selected};
 use crate::session::render::render;
@@ -21,21 +21,22 @@ use crate::stats::Counted;
 /// The replies of a transaction, of which some may still need the answers of other nodes.
 pub(crate) struct PendingExec {
     replies: Vec<Reply<'static>>,
-    /// The session's commands that have not run yet, and the shard's replies that follow `replies`.
+    /// The session commands that have not run yet, and the shard's replies that are not yet merged into `replies`.
     rest: (vec::IntoIter<LocalCall>, vec::IntoIter<Reply<'static>>),
-    /// [`Pending::joined`](super::asked::Pending::joined), for the subscriptions among `rest`.
+    /// The result of the node's wait to catch up with the log before `EXEC` (`Pending::joined`). The subscriptions among `rest` need it.
     joined: Option<(Joining, bool)>,
-    /// Each with the position of its reply.
-    asks: Vec<(usize, Asked)>,
-    /// The positions of the messages that were not logged with the transaction, and these.
+    /// The deferred commands, each with the position of its reply.
+    deferred_calls: Vec<(usize, Deferred)>,
+    /// The `PUBLISH` and `SPUBLISH` messages that are still to be published, because they were not logged with the transaction, and the
+    /// positions of their replies.
     unsent: (Vec<usize>, Publications),
-    /// The client wants no reply.
+    /// The reply is suppressed.
     pub(super) is_silent: bool,
 }
 
 impl PendingExec {
-    pub(super) fn asks_others(&self) -> bool {
-        !self.asks.is_empty() || !self.unsent.0.is_empty()
+    pub(super) fn has_deferred(&self) -> bool {
+        !self.deferred_calls.is_empty() || !self.unsent.0.is_empty()
     }
 
     pub(super) fn into_reply(self) -> Reply<'static> {
@@ -43,7 +44,7 @@ impl PendingExec {
     }
 
     /// Awaits the answers of other nodes, and runs the remaining commands.
-    pub(super) async fn carry_out(
+    pub(super) async fn execute(
         mut self,
         session: &mut Session,
         server: &CoreServer,
@@ -59,8 +60,8 @@ impl PendingExec {
     }
 
     async fn await_answers(&mut self, server: &CoreServer) {
-        for (position, asked) in std::mem::take(&mut self.asks) {
-            self.replies[position] = asked.carry_out(server).await;
+        for (position, deferred) in std::mem::take(&mut self.deferred_calls) {
+            self.replies[position] = deferred.execute(server).await;
         }
         if !self.unsent.0.is_empty() {
             let counts = server.publish(&self.unsent.1).await;
@@ -72,16 +73,16 @@ impl PendingExec {
 }
 
 impl Session {
-    /// Whether commands are queued.
+    /// Whether the client is between `MULTI` and `EXEC`.
     #[inline]
     pub(crate) fn in_transaction(&self) -> bool {
         self.state.queued().is_some()
     }
 
-    /// Why the open transaction cannot take this command for lack of memory.
+    /// The `OOM` refusal, if there is no memory to queue this command.
     pub(super) fn refusal_to_queue(&self, spec: &Spec, args: &[&[u8]]) -> Option<Reply<'static>> {
         if spec.flags.contains(Flags::DENYOOM) && self.shared.is_over_maxmemory() {
-            return Some(commands::eviction::OOM);
+            return Some(engine::eviction::OOM);
         }
         let (limit, _) = self.shared.config.caps_bytes();
         let bytes = self.state.queued_bytes() + args.iter().map(|arg| arg.len()).sum::<usize>();
@@ -99,7 +100,7 @@ impl Session {
         self.calls.queued.clear();
     }
 
-    /// Puts the replies of the session's own commands among those of the shard.
+    /// Runs the session commands of a transaction, and merges their replies with those of the shard.
     pub(super) fn run_calls(
         &mut self,
         calls: Vec<LocalCall>,
@@ -110,7 +111,7 @@ impl Session {
             replies: Vec::with_capacity(replies.len() + calls.len()),
             rest: (calls.into_iter(), replies.into_iter()),
             joined: None,
-            asks: Vec::new(),
+            deferred_calls: Vec::new(),
             unsent: Default::default(),
             is_silent: false,
         };
@@ -120,8 +121,8 @@ impl Session {
     /// Runs the remaining commands, up to the first that changes settings or users.
     fn continue_calls(&mut self, exec: PendingExec, server: &CoreServer) -> PendingExec {
         let (mut all, (mut calls, mut replies)) = (exec.replies, exec.rest);
-        let (mut asks, mut unsent) = (Vec::new(), Vec::new());
-        while !matches!(asks.last(), Some((_, Asked::Configure(_))))
+        let (mut deferred_calls, mut unsent) = (Vec::new(), Vec::new());
+        while !matches!(deferred_calls.last(), Some((_, Deferred::Configure(_))))
             && let Some(call) = calls.next()
         {
             let (position, spec, args) = (call.position, call.spec, &call.args);
@@ -146,49 +147,33 @@ impl Session {
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
             let since = Stopwatch::start();
             let command = handlers::by_name(args[0]);
-            let mut reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
-            match self.pending.asked.take() {
-                Some(Asked::Search(mut search)) => {
+            let reply = command.map_or(Reply::Null, |command| (command.run)(self, &args));
+            match self.pending.deferred.take() {
+                Some(Deferred::Search(mut search)) => {
                     search.queued = waiting.zip(place);
-                    asks.push((all.len(), Asked::Search(search)));
+                    deferred_calls.push((all.len(), Deferred::Search(search)));
                 }
-                Some(Asked::Purge) => server.core.store().begin_memory_purge(),
+                Some(Deferred::Purge) => server.core.store().begin_memory_purge(),
                 Some(
-                    asked @ (Asked::Client(..)
-                    | Asked::Clients(_)
-                    | Asked::Configure(_)
-                    | Asked::Pause(_)
-                    | Asked::Info(_)
-                    | Asked::Broadcast(_)
-                    | Asked::PubSub(_)),
-                ) => asks.push((all.len(), asked)),
+                    deferred @ (Deferred::Client(..)
+                    | Deferred::Clients(_)
+                    | Deferred::Configure(_)
+                    | Deferred::Pause(_)
+                    | Deferred::Info(_)
+                    | Deferred::Broadcast(_)
+                    | Deferred::PubSub(_)),
+                ) => deferred_calls.push((all.len(), deferred)),
                 _ => {}
             }
-            // The array has room for one reply to a command. Further confirmations of subscriptions follow it.
-            self.replies
-                .pushes_after
-                .append(&mut self.replies.pushes_before);
-            if matches!(
-                spec.role,
-                Role::Subscribe | Role::SubscribePatterns | Role::Unsubscribe
-            ) {
-                self.replies.several.push(reply);
-                reply = self.replies.several.remove(0);
-            }
-            for surplus in std::mem::take(&mut self.replies.several) {
-                render(
-                    &surplus,
-                    self.replies.protocol,
-                    &mut self.replies.pushes_after,
-                );
-            }
+            let reply = self.move_pushes_behind_exec(spec, reply);
             if let Some(awaited) = self.pending.take_awaited(server) {
-                asks.push((
+                deferred_calls.push((
                     all.len(),
-                    Asked::Events(awaited, Box::new(Ok(reply.clone()))),
+                    Deferred::Events(awaited, Box::new(Ok(reply.clone()))),
                 ));
             }
-            // A search is counted with the replies of the shard.
+            // Do not add a search to the command statistics here. It has a placeholder among the shard's replies, and is counted with
+            // those.
             if spec.role != Role::SearchIndex {
                 self.calls.count_queued(spec, &reply, since);
             }
@@ -205,14 +190,41 @@ impl Session {
             replies: all,
             rest: (calls, replies),
             joined: self.pending.joined.take_if(|_| !is_done),
-            asks,
+            deferred_calls,
             unsent: (unsent, std::mem::take(&mut self.pending.publications)),
             is_silent: exec.is_silent,
         }
     }
+
+    /// Returns the reply that stands for a command in the array of `EXEC`, and queues its other output to follow that array.
+    fn move_pushes_behind_exec(
+        &mut self,
+        spec: &Spec,
+        mut reply: Reply<'static>,
+    ) -> Reply<'static> {
+        // The array holds one reply per command. Further confirmations of subscriptions follow the array.
+        self.replies
+            .pushes_after
+            .append(&mut self.replies.pushes_before);
+        if matches!(
+            spec.role,
+            Role::Subscribe | Role::SubscribePatterns | Role::Unsubscribe
+        ) {
+            self.replies.leading.push(reply);
+            reply = self.replies.leading.remove(0);
+        }
+        for surplus in std::mem::take(&mut self.replies.leading) {
+            render(
+                &surplus,
+                self.replies.protocol,
+                &mut self.replies.pushes_after,
+            );
+        }
+        reply
+    }
 }
 
-impl Taking<'_> {
+impl Dispatcher<'_> {
     pub(super) fn queue_call(
         &mut self,
         session: &mut Session,
@@ -225,14 +237,15 @@ impl Taking<'_> {
                 Reply::error("ERR Command not allowed inside a transaction"),
             );
         }
-        let of_indexes = || searching::refusal_to_queue(&session.state, spec, args);
+        let of_indexes = || session.state.refusal_to_queue_search(spec, args);
         if let Some(refusal) = session.refusal_to_queue(spec, args).or_else(of_indexes) {
             return self.refuse(session, refusal);
         }
         let selects = (spec.role == Role::Select).then(|| selected(session, args[1]));
         let args = match &selects {
-            // The next commands are queued for the old database, so it must fail even if `databases` is raised before EXEC.
-            Some(Err(refusal)) if *refusal == DB_OUT_OF_RANGE => &[args[0], commands::cross::NO_DB],
+            // The index is out of range now, so the following commands are queued for the current database. Replace the index with one that
+            // is never valid, so that the `SELECT` still fails if `databases` is raised before `EXEC`.
+            Some(Err(refusal)) if *refusal == DB_OUT_OF_RANGE => &[args[0], engine::cross::NO_DB],
             _ => args,
         };
         let selects = selects.and_then(Result::ok);
@@ -255,9 +268,7 @@ impl Taking<'_> {
         {
             return Outcome::Later;
         }
-        if !searching::unprepared(session.state.queued_calls()).is_empty()
-            && session.state.may_exec()
-        {
+        if !session.state.unprepared_searches().is_empty() && session.state.may_exec() {
             session.pending.prepares = self.round.settle();
             return Outcome::Later;
         }
@@ -271,10 +282,10 @@ impl Taking<'_> {
             (_, None) => session.calls.queued.clear(),
             (Taken::Reply(reply), Some(calls)) => {
                 let exec = session.run_calls(calls, Vec::new(), self.server);
-                // It may have had CLIENT PAUSE.
+                // The transaction may have contained CLIENT PAUSE.
                 self.paused = session.shared.pause.state(|| session.shared.now());
-                if exec.asks_others() {
-                    return session.defer(Asked::Exec(Box::new(exec)));
+                if exec.has_deferred() {
+                    return session.defer(Deferred::Exec(Box::new(exec)));
                 }
                 *reply = exec.into_reply();
             }

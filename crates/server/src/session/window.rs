@@ -1,15 +1,15 @@
 //! The loop over a connection's input. It parses several commands ahead, so that their keys can be prefetched together.
 
 use base::Db;
-use keyspace::{Keyspace, Located, Sought};
+use keyspace::{Keyspace, Located, PrefetchKey};
 use resp::{Limits, Parser, ProtocolError};
 
-use super::taking::{Outcome, Taking};
+use super::dispatch::{Dispatcher, Outcome};
 use super::{Session, Step};
 
 const COMMANDS: usize = Keyspace::PREFETCHED;
 
-/// Commands that are parsed and not yet taken. Dropping them loses nothing: they are parsed again.
+/// Commands that are parsed but not yet dispatched. Dropping them loses nothing: they are parsed again.
 struct Window<'i> {
     /// The arguments of all commands.
     args: Vec<&'i [u8]>,
@@ -27,7 +27,8 @@ impl<'i> Window<'i> {
         }
     }
 
-    /// Replaces the commands with the short ones at the front of `input`.
+    /// Replaces the commands with those at the front of `input`, up to the first that is incomplete or that the parser's fast path for
+    /// short commands does not accept.
     fn fill(&mut self, parser: &Parser, mut input: &'i [u8], limits: &Limits) {
         self.args.clear();
         self.len = 0;
@@ -53,14 +54,14 @@ impl<'i> Window<'i> {
     }
 
     #[inline]
-    fn sought(&self, at: usize, db: Db) -> Sought<'_, 'i> {
-        Sought::of_call(db, self.args_at(self.commands[at].1))
+    fn sought(&self, at: usize, db: Db) -> PrefetchKey<'_, 'i> {
+        PrefetchKey::of_call(db, self.args_at(self.commands[at].1))
     }
 }
 
-impl Taking<'_> {
-    /// Takes commands until the input ends or the connection has something else to do.
-    pub(super) fn take_some(&mut self, session: &mut Session, input: &[u8]) -> Step {
+impl Dispatcher<'_> {
+    /// Dispatches commands until the input ends or the connection must execute a step.
+    pub(super) fn dispatch_input(&mut self, session: &mut Session, input: &[u8]) -> Step {
         let limits = session
             .shared
             .limits(session.state.access.is_authenticated());
@@ -81,14 +82,14 @@ impl Taking<'_> {
                     Ok(Some(length)) if window.args.is_empty() => self.consumed += length,
                     Ok(Some(length)) => window.set_one(length),
                     Err(ProtocolError::InlineEscapes) => {
-                        if let Some(step) = self.take_escaped(session, rest, flush_at) {
+                        if let Some(step) = self.dispatch_escaped(session, rest, flush_at) {
                             break step;
                         }
                     }
                     Err(error) => break self.protocol_error(session, &error),
                 }
             }
-            if let Some(step) = self.take_window(session, &window, flush_at) {
+            if let Some(step) = self.dispatch_window(session, &window, flush_at) {
                 break step;
             }
         };
@@ -96,9 +97,9 @@ impl Taking<'_> {
         step
     }
 
-    /// Takes an inline command whose arguments are not slices of the input.
+    /// Dispatches an inline command with escapes, whose arguments are not slices of the input.
     #[cold]
-    fn take_escaped(
+    fn dispatch_escaped(
         &mut self,
         session: &mut Session,
         input: &[u8],
@@ -108,13 +109,14 @@ impl Taking<'_> {
             Ok((length, owned)) => {
                 let mut window = Window::new(owned.iter().map(Vec::as_slice).collect());
                 window.set_one(length);
-                self.take_window(session, &window, flush_at)
+                self.dispatch_window(session, &window, flush_at)
             }
             Err(error) => Some(self.protocol_error(session, &error)),
         }
     }
 
-    /// Prefetches the keys of the commands from `at` on. If this is inlined, lone commands pay for its set-up.
+    /// Prefetches the keys of the commands from `at` on. It is not inlined, because its set-up would then also slow down commands that
+    /// arrive without a pipeline.
     #[inline(never)]
     fn prefetch<'i>(
         &self,
@@ -132,9 +134,9 @@ impl Taking<'_> {
         });
     }
 
-    /// Returns `None` if all commands were taken and more may follow.
+    /// Dispatches the window's commands. Returns `None` if all were dispatched and more may follow.
     #[inline(never)]
-    fn take_window(
+    fn dispatch_window(
         &mut self,
         session: &mut Session,
         window: &Window<'_>,
@@ -144,7 +146,7 @@ impl Taking<'_> {
         let (mut located, mut may_prefetch) = (None, window.len > 1 && was_authenticated);
         for (at, (length, args)) in window.commands[..window.len].iter().enumerate() {
             let args = window.args_at(*args);
-            let command = commands::by_name(args[0]);
+            let command = engine::by_name(args[0]);
             // The shard prefetches the keys of writes.
             if may_prefetch
                 && command.is_some_and(|command| !command.handler.is_write())
@@ -155,24 +157,29 @@ impl Taking<'_> {
             }
             let _reuse = located.as_ref().map(|located| located[at].reuse());
             let replied_bytes = self.output.len();
-            let outcome = self.take_one(session, command, args);
+            let outcome = self.dispatch_one(session, command, args);
             if outcome == Outcome::Later {
                 return Some(Step::Flush);
             }
             self.consumed += length;
             self.commands += 1;
             if session.replies.silent {
-                session.leave_out(outcome, replied_bytes, self.output);
+                session.suppress_reply(outcome, replied_bytes, self.output);
             }
-            if outcome == Outcome::Asked {
-                return Some(Step::Ask(
-                    session.pending.asked.take().expect("the command has asked"),
+            if outcome == Outcome::Deferred {
+                return Some(Step::Defer(
+                    session
+                        .pending
+                        .deferred
+                        .take()
+                        .expect("the command has asked"),
                 ));
             }
             if let Some(why) = session.replies.closing {
                 return Some(Step::Close(why));
             }
-            // The rest of the window was parsed with the limits from before the authentication changed.
+            // Stop if the output or a batch is full. Also stop if the client has logged in or out, because the rest of the window was
+            // parsed with the size limits of the previous state.
             if was_authenticated != session.state.access.is_authenticated()
                 || self.output.len() >= flush_at
                 || self.round.is_full()

@@ -6,11 +6,11 @@ use keyspace::{Class, Classes};
 pub(crate) const BY_KEY: u32 = 1 << 16;
 /// `E`: published by event.
 pub(crate) const BY_EVENT: u32 = 1 << 17;
-/// `m`: reads that find nothing. They leave no entry, so this is never published.
+/// `m`: key misses. Reads create no log entry, so these are never published.
 const MISSES: u32 = 1 << 20;
 /// `S`: published by key, with the fields of a hash.
 pub(crate) const FIELDS_BY_KEY: u32 = 1 << 24;
-/// `T`: likewise by event.
+/// `T`: published by event, with the fields of a hash.
 pub(crate) const FIELDS_BY_EVENT: u32 = 1 << 25;
 /// `I`: published by key and field.
 pub(crate) const BY_FIELD: u32 = 1 << 26;
@@ -27,7 +27,7 @@ const CHANNELS: [(u8, u32); 6] = [
     (b'V', FIELDS_BY_BOTH),
 ];
 
-/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, but for `A`, the channels and `m`.
+/// The letters of `notify-keyspace-events`, in the order in which Redis prints them, except `A`, the channels and `m`.
 const LETTERS: [(u8, u32); 14] = [
     (b'g', Class::Generic as u32),
     (b'$', Class::String as u32),
@@ -45,7 +45,7 @@ const LETTERS: [(u8, u32); 14] = [
     (b'c', Class::TypeChanged as u32),
 ];
 
-/// What `A` stands for: all but `m`, `n`, `o` and `c`.
+/// The classes that `A` stands for: all but `m`, `n`, `o` and `c`.
 const ALL: u32 = Classes::ALL.bits();
 
 /// The setting `notify-keyspace-events`.
@@ -53,7 +53,7 @@ const ALL: u32 = Classes::ALL.bits();
 pub(crate) struct Wanted(pub(crate) u32);
 
 impl Wanted {
-    /// Reads letters; none if one of them means nothing.
+    /// Parses the letters of the setting; `None` if one is unknown.
     pub(crate) fn parse(letters: &[u8]) -> Option<Wanted> {
         let flag = |letter: &u8| match letter {
             b'A' => Some(ALL),
@@ -75,7 +75,7 @@ impl Wanted {
         self.0 & flag == flag
     }
 
-    /// What has to be noticed for it; nothing unless it is published on some channel.
+    /// The event classes that shards must report; none unless a channel is enabled.
     pub(crate) fn classes(self) -> Classes {
         let of_keys = match self.0 & (BY_KEY | BY_EVENT) {
             0 => Classes::default(),
@@ -89,7 +89,7 @@ impl Wanted {
     }
 }
 
-/// As Redis prints it.
+/// Prints the letters in Redis's order.
 impl std::fmt::Display for Wanted {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let all = self.has(ALL);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_noticed_that_is_not_published() {
+    fn no_class_is_reported_without_a_channel() {
         let classes = |letters: &str| Wanted::parse(letters.as_bytes()).map(Wanted::classes);
         assert_eq!(classes("g$"), Some(Classes::default()));
         assert_eq!(classes("Kx"), Some(Classes::default().with(Class::Expired)));

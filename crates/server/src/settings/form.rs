@@ -1,14 +1,14 @@
-//! What texts a setting takes, and the one form in which each value is kept and shown. Refusals are Redis's.
+//! Parses the values of settings into the canonical form in which they are stored and shown. The errors are those of Redis.
 
 use super::events::Wanted;
 use super::output_limits::OutputLimits;
 
-/// What a setting is.
+/// The type of a setting's value.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Form {
-    /// A whole number within bounds, both included.
+    /// An integer within inclusive bounds.
     Number(i64, i64),
-    /// Bytes, with a unit if wanted (`100mb`), within bounds.
+    /// Bytes, with an optional unit (`100mb`), within bounds.
     Memory(i64, i64),
     /// Bytes, or a share of `maxmemory` (`5%`).
     MemoryOrPercent,
@@ -33,10 +33,10 @@ pub(crate) enum Form {
 }
 
 impl Form {
-    /// The value in the form in which it is kept.
+    /// Parses a value into its stored form.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// The reason why the value is invalid.
     pub(crate) fn read(self, value: &[u8]) -> Result<String, String> {
         if let Form::Password = self {
             return Ok(
@@ -142,7 +142,7 @@ fn one_of(words: &[&str]) -> String {
     )
 }
 
-/// The bytes that `100mb` and its kin stand for.
+/// Parses a size with an optional unit, such as `100mb`, into bytes.
 pub(super) fn bytes(text: &str) -> Option<i128> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = text[digits.len()..].to_ascii_lowercase();

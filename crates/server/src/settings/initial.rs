@@ -3,16 +3,16 @@
 //! A node stores a value only if the cluster has none for that setting. The change is conditional on
 //! the version of the settings, so a node with stale settings never undoes a `CONFIG SET`.
 //!
-//! The directives of a standalone node act as in Redis instead: they hold at every start, and a setting whose
-//! directive is removed returns to its default.
+//! A standalone node can also be configured with Redis *directives*, from a `redis.conf` or the command line. These act as in Redis
+//! instead: they are applied at every start, and a setting whose directive is removed returns to its default.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use commands::Reply;
-use commands::settings::check_db_count;
 use coordinator::acl::{DEFAULT, Users, setting_of};
 use coordinator::settings::{Changes, change, change_at};
+use engine::Reply;
+use engine::settings::check_db_count;
 use keyspace::Settings;
 use runtime::Core;
 use tokio::sync::watch;
@@ -20,7 +20,6 @@ use tracing::warn;
 
 use super::form::Form;
 use super::table::{self, SETTINGS, Setting};
-use crate::format1;
 use crate::node::Links;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -34,12 +33,12 @@ const PASSWORD: &str = "requirepass";
 pub struct ClusterSetting(&'static Setting);
 
 impl ClusterSetting {
-    /// All of them.
+    /// All settings that can have an initial value.
     pub fn all() -> impl Iterator<Item = ClusterSetting> {
         SETTINGS.iter().filter_map(ClusterSetting::of)
     }
 
-    /// The one with this current or former name.
+    /// The setting with this current or former name.
     pub fn by_name(name: &str) -> Option<ClusterSetting> {
         table::by_name(name.as_bytes()).and_then(ClusterSetting::of)
     }
@@ -48,14 +47,14 @@ impl ClusterSetting {
         (!matches!(setting.form, Form::Password)).then_some(ClusterSetting(setting))
     }
 
-    /// Its current name.
+    /// The setting's current name.
     pub fn name(self) -> &'static str {
         self.0.name
     }
 
-    /// Why it has no effect, if it exists only for compatibility.
+    /// The reason why the setting has no effect, if it exists only for compatibility.
     pub fn why_ignored(self) -> Option<&'static str> {
-        (!self.0.in_force).then_some(self.0.note)
+        (!self.0.has_effect).then_some(self.0.note)
     }
 
     /// Whether its value is a number of bytes.
@@ -74,7 +73,7 @@ impl ClusterSetting {
     /// Checks a value in its stored form.
     ///
     /// # Errors
-    /// It promises a protection that shards with so many voters do not give.
+    /// The value asks for a safeguard that shards with this many `voters` would not provide, such as too high a `min-replicas-to-write`.
     pub fn check_protection(self, value: &str, voters: usize) -> Result<(), String> {
         super::check_protection(self.0.name, value, voters)
     }
@@ -92,8 +91,8 @@ pub struct InitialSettings {
 }
 
 impl InitialSettings {
-    /// Names and values are those that [`ClusterSetting`] returns. With a `password`, the default user gets that and all rights,
-    /// whatever the cluster has stored. A standalone node names the settings that `directives` give.
+    /// Names and values are those that [`ClusterSetting`] returns. With a `password`, the default user is reset to it and to all
+    /// permissions, whatever the cluster has stored. On a standalone node, `directives` names the settings that come from directives.
     pub fn new(
         values: BTreeMap<&'static str, String>,
         password: Option<&str>,
@@ -150,7 +149,8 @@ impl InitialSettings {
         for name in former.split_whitespace().chain(names.iter().copied()) {
             let value = self.values.get(name).map(|it| it.clone().into_bytes());
             if name == PASSWORD {
-                // Without a stored password, `redis.password` holds. A stored default user has its own copy.
+                // To apply the directive, remove the stored `requirepass`, so that `redis.password` takes effect. A stored default user
+                // holds its own copy of the password, so update that too.
                 let Some(password) = &settings.file_password else {
                     continue;
                 };
@@ -193,7 +193,7 @@ impl InitialSettings {
     /// Stores the values that the cluster lacks.
     ///
     /// # Errors
-    /// Why some are still missing.
+    /// The reason why some values could not be stored.
     async fn store(
         &self,
         core: &Core,
@@ -209,19 +209,16 @@ impl InitialSettings {
                 .filter(|(name, _)| current.get(name).is_none());
             let (mut changes, mut deferred) = (Changes::new(), None);
             for (&name, value) in missing {
-                if format1::fixed_setting(name, store.format()).is_some() {
-                    deferred = Some(format!(
-                        "{name} is fixed while the cluster uses format {}",
-                        store.format()
-                    ));
-                } else if let Err(why) = format1::check_setting(name, value, store.format()) {
+                let setting = table::by_name(name.as_bytes());
+                if let Some(Err(why)) = setting.map(|it| it.check_format(store.format())) {
                     deferred = Some(why);
                 } else {
                     changes.push((name.to_owned(), Some(value.clone().into_bytes())));
                 }
             }
             if deferred.is_none() {
-                // In one entry, so that a new limit never meets a former eviction policy.
+                // Store all changes in one log entry, so that a new `maxmemory` is never in force together with the previous eviction
+                // policy.
                 changes.extend(self.directive_changes(&current, settings, users));
                 changes.sort_unstable();
                 changes.dedup();
@@ -262,7 +259,8 @@ pub(crate) async fn initialize(
     settings: &super::Settings,
     users: &Users,
 ) {
-    // A node that stood alone may be ready before it has the last settings, which would hide its former directives.
+    // A standalone node may be ready before it has the latest settings. Wait for them: without the stored list of the last start's
+    // directives, it could not undo those that were removed.
     let is_current = async || (links.cluster)().members > 1 || confirm_settings().await;
     while (links.cluster)().readiness.is_err() || !is_current().await {
         tokio::time::sleep(POLL_INTERVAL).await;

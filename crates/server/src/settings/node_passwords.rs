@@ -1,12 +1,12 @@
 //! `redis.password` across the cluster, so that a node without one does not expose the data of the others.
 //!
-//! The leader of shard 0 asks the nodes for their passwords. Once half of the members have one, it stores a hash among the settings, and a node
-//! without a password inherits that: it arrives with the cluster map, before any data. The hash is removed once no member has a
-//! password. A rolling restart thus adds or removes the password.
+//! The leader of shard 0 asks the nodes for their passwords; this is a *survey*. Once half of the members have a password, the leader
+//! stores its hash among the cluster's settings. A node without a password then requires that one from its clients. The hash reaches it
+//! with the cluster map, before any data does. The hash is removed once no member has a password. A rolling restart thus adds or removes
+//! the password.
 
 use std::time::Duration;
 
-use base::Feature;
 use coordinator::acl::Password;
 use coordinator::message::{Message, NodePassword};
 use coordinator::settings::{Changes, change_at};
@@ -17,16 +17,16 @@ use tokio::time::timeout;
 
 use crate::node::Links;
 
-/// The setting with the hash. Both names have a space, so `CONFIG` does not know them.
+/// The setting with the hash. Its name and that of `MISSING` contain a space, so `CONFIG` does not know them.
 const HASH: &str = "redis.password hash";
 /// The setting with the names of the nodes that lack a password which others have.
 const MISSING: &str = "redis.password missing";
 
 const SURVEY_EVERY: Duration = Duration::from_secs(1);
-/// While another node leads, or some member has not answered.
+/// The interval while another node leads, or some member has not answered.
 const RETRY_EVERY: Duration = Duration::from_millis(100);
 
-/// The password of a node that has none in its configuration, unless `requirepass` is set.
+/// The password that a node inherits from the others. It applies if the node's configuration has none and `requirepass` is not set.
 pub(super) fn inherited(settings: &Settings) -> Option<Password> {
     settings.get(HASH).and_then(Password::of_text)
 }
@@ -47,7 +47,7 @@ pub fn password_warning(store: &Store) -> Option<String> {
     Some(format!("redis.password is not set on {names}: {effect}"))
 }
 
-/// What to store, given the answers of `nodes` in a cluster of `members`.
+/// The changes of settings that follow from the answers of `nodes` in a cluster of `members`.
 fn changes(settings: &Settings, nodes: &[NodePassword], members: usize) -> Changes {
     let configured: Vec<&Password> = nodes
         .iter()
@@ -57,11 +57,13 @@ fn changes(settings: &Settings, nodes: &[NodePassword], members: usize) -> Chang
     let mut missing: Vec<&str> = without.map(|node| node.name.as_str()).collect();
     missing.sort_unstable();
     let hash = match (inherited(settings), configured.first().copied()) {
-        // A member that has not answered may still have it.
+        // No node that answered has a password. Keep the stored hash unless all members have answered, because a silent one may still have
+        // it.
         (stored, None) => stored.filter(|_| nodes.len() < members),
         (Some(stored), _) if configured.contains(&&stored) => Some(stored),
         (stored, Some(first)) => {
-            // One misconfigured node must not lock the clients out of an open cluster.
+            // Introduce a password only once half of the members have one, so that one misconfigured node cannot lock the clients out of a
+            // cluster without a password.
             (stored.is_some() || 2 * configured.len() >= members).then(|| first.clone())
         }
     };
@@ -77,11 +79,11 @@ fn changes(settings: &Settings, nodes: &[NodePassword], members: usize) -> Chang
         .collect()
 }
 
-/// This node's part in the surveys.
+/// This node's part in the surveys, which collect the passwords of all nodes.
 pub(crate) struct PasswordSurvey {
     own: NodePassword,
-    /// For the survey that a node without a password makes itself before it is ready. It may have joined before the leader's first
-    /// one, or have been the last with a password.
+    /// Requests the first survey, which a node without a password runs itself before it reports ready. The stored hash may be out of date
+    /// then: missing, if the node joined before the leader's first survey, or obsolete, if this node was the last one to have a password.
     first_wanted: Notify,
     first_done: Notify,
 }
@@ -109,15 +111,14 @@ impl PasswordSurvey {
         }
     }
 
-    /// Runs for ever, on one core.
+    /// Runs the surveys forever, on one core.
     pub(crate) async fn run(&self, core: &Core, links: &Links) {
         let store = core.store();
         let mut pause = RETRY_EVERY;
         loop {
             let is_first = timeout(pause, self.first_wanted.notified()).await.is_ok();
-            let is_due = (is_first || store.leads(0))
-                && store.format().has(Feature::InheritedPassword)
-                && (links.cluster)().members > 0;
+            let is_due =
+                (is_first || store.leads(0)) && store.shards() > 0 && (links.cluster)().members > 0;
             let is_complete = is_due && self.survey(core, links).await;
             if is_first {
                 self.first_done.notify_one();
@@ -130,7 +131,7 @@ impl PasswordSurvey {
         }
     }
 
-    /// Returns whether all members have answered.
+    /// Runs one survey and stores its result. Returns whether all members have answered.
     async fn survey(&self, core: &Core, links: &Links) -> bool {
         let (store, members) = (core.store(), (links.cluster)().members);
         let settings = store.settings();

@@ -5,7 +5,7 @@ use std::fmt;
 use super::form::bytes;
 
 pub(crate) const NAME: &str = "client-output-buffer-limit";
-/// No client is a replica, so that class limits nobody.
+/// The client classes. No client is a replica, so `slave` has no effect.
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 /// The replies of a pipeline are collected before they are sent, so a lower `normal` limit would close clients that do read.
 pub(crate) const NORMAL_BYTES_MIN: usize = 1 << 20;
@@ -19,15 +19,15 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    /// The most bytes that may ever wait.
-    pub(crate) fn most_bytes(self) -> usize {
+    /// The hard limit; `usize::MAX` if there is none.
+    pub(crate) fn max_bytes(self) -> usize {
         match self.hard_bytes {
             0 => usize::MAX,
             bytes => bytes,
         }
     }
 
-    /// For how many seconds that much may wait; `None` for ever.
+    /// The seconds for which `bytes` of output may stay queued; `None` if they are below the soft limit.
     pub(crate) fn seconds_for(self, bytes: usize) -> Option<u64> {
         (1..=bytes)
             .contains(&self.soft_bytes)
@@ -35,7 +35,7 @@ impl Limit {
     }
 }
 
-/// In the order of [`CLASSES`].
+/// The limits of each class, in the order of [`CLASSES`].
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct OutputLimits(pub(crate) [Option<Limit>; 3]);
 
@@ -49,7 +49,7 @@ impl OutputLimits {
         }))
     }
 
-    /// The errors are those of Redis.
+    /// Parses a value of the setting. The errors are those of Redis.
     pub(crate) fn parse(text: &str) -> Result<OutputLimits, &'static str> {
         let text = text.to_ascii_lowercase().replace("replica", "slave");
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
@@ -83,7 +83,7 @@ impl OutputLimits {
         OutputLimits::parse(&String::from_utf8_lossy(text.unwrap_or_default())).unwrap_or_default()
     }
 
-    /// Takes the classes that it lacks from `other`.
+    /// Fills in the unset classes from `other`.
     pub(crate) fn or(self, other: OutputLimits) -> OutputLimits {
         OutputLimits(std::array::from_fn(|at| self.0[at].or(other.0[at])))
     }

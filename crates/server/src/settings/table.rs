@@ -1,4 +1,4 @@
-//! Every setting that holds for the whole cluster. The documentation has them from here.
+//! The table of all cluster-wide settings. The manual's tables are generated from it.
 
 use super::form::Form;
 
@@ -6,14 +6,14 @@ use super::form::Form;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Setting {
     pub(crate) name: &'static str,
-    /// The name that earlier versions of Redis had for it; empty for none.
+    /// The setting's name in earlier versions of Redis; empty for none.
     pub(crate) older_name: &'static str,
-    /// What holds while nothing is set.
+    /// The value while none is set.
     pub(crate) default: &'static str,
     pub(crate) form: Form,
-    /// Whether anything follows from it here.
-    pub(crate) in_force: bool,
-    /// What follows from it, or why nothing does: for the documentation.
+    /// False if the setting is accepted only for compatibility.
+    pub(crate) has_effect: bool,
+    /// For the manual: the setting's effect, or the reason why it has none.
     pub(crate) note: &'static str,
 }
 
@@ -23,24 +23,35 @@ const fn setting(name: &'static str, default: &'static str, form: Form) -> Setti
         older_name: "",
         default,
         form,
-        in_force: true,
+        has_effect: true,
         note: "",
     }
 }
 
 impl Setting {
+    /// Refuses a setting that some node of a cluster in this format would ignore.
+    pub(crate) fn check_format(&self, format: base::Format) -> Result<(), String> {
+        if self.name == "request-max-steps" && format.lacks(base::Feature::WorkLimit) {
+            return Err(
+                "it is not available until the cluster uses format 5; upgrade all nodes first"
+                    .into(),
+            );
+        }
+        Ok(())
+    }
+
     const fn formerly(mut self, name: &'static str) -> Setting {
         self.older_name = name;
         self
     }
 
-    const fn says(mut self, what: &'static str) -> Setting {
+    const fn effect(mut self, what: &'static str) -> Setting {
         self.note = what;
         self
     }
 
-    const fn idle(mut self, why: &'static str) -> Setting {
-        self.in_force = false;
+    const fn ignored(mut self, why: &'static str) -> Setting {
+        self.has_effect = false;
         self.note = why;
         self
     }
@@ -79,232 +90,232 @@ const COUNTERS: &str = "LFU counters always use these defaults";
 const ARRAYS: &str = "arrays are stored as trees, not in slices";
 const EXPIRY: &str = "expired keys are indexed by time, not sampled";
 
-/// All of them, by name.
+/// All settings, sorted by name.
 pub(crate) const SETTINGS: &[Setting] = &[
     setting(
         "acl-pubsub-default",
         "resetchannels",
         Form::Word(&["allchannels", "resetchannels"]),
     )
-        .says("Whether new ACL users may use all channels or none."),
+        .effect("Whether new ACL users may use all channels or none."),
     setting("acllog-max-len", "128", COUNT)
-        .says("Maximum number of `ACL LOG` entries on each node."),
+        .effect("Maximum number of `ACL LOG` entries on each node."),
     setting("active-defrag-cycle-max", "75", Form::Number(1, 99))
-        .says("Percentage of one core that defragmentation takes while writes fragment more than it compacts."),
+        .effect("Percentage of one core that defragmentation takes while writes fragment more than it compacts."),
     setting("active-defrag-cycle-min", "25", Form::Number(1, 99))
-        .says("Percentage of one core that defragmentation takes otherwise."),
+        .effect("Percentage of one core that defragmentation takes otherwise."),
     setting("active-defrag-ignore-bytes", "16777216", Form::Memory(1, LONG))
-        .says("Defragmentation ignores less waste than this, or than 4 MiB."),
+        .effect("Defragmentation ignores less waste than this, or than 4 MiB."),
     setting(
         "active-defrag-max-scan-fields",
         "1000",
         Form::Number(1, LONG),
     )
-    .idle(ALLOCATOR),
+    .ignored(ALLOCATOR),
     setting("active-defrag-threshold-lower", "10", Form::Number(0, 1000))
-        .says("Defragmentation ignores less waste than this percentage of the data."),
+        .effect("Defragmentation ignores less waste than this percentage of the data."),
     setting(
         "active-defrag-threshold-upper",
         "100",
         Form::Number(0, 1000),
     )
-    .idle(ALLOCATOR),
-    setting("active-expire-effort", "1", Form::Number(1, 10)).idle(EXPIRY),
+    .ignored(ALLOCATOR),
+    setting("active-expire-effort", "1", Form::Number(1, 10)).ignored(EXPIRY),
     setting("activedefrag", "yes", Form::YesNo)
-        .says("Whether nodes [defragment](memory.md#defragmentation) their memory in the background."),
-    setting("activerehashing", "yes", Form::YesNo).idle(TABLES),
-    setting("aof-disable-auto-gc", "no", Form::YesNo).idle(LOG),
-    setting("aof-load-truncated", "yes", Form::YesNo).idle(LOG),
-    setting("aof-rewrite-incremental-fsync", "yes", Form::YesNo).idle(LOG),
-    setting("aof-timestamp-enabled", "no", Form::YesNo).idle(LOG),
-    setting("aof-use-rdb-preamble", "yes", Form::YesNo).idle(LOG),
-    setting("array-slice-size", "4096", Form::Number(256, 65_536)).idle(ARRAYS),
-    setting("array-sparse-kmax", "10", Form::Number(0, 256)).idle(ARRAYS),
-    setting("array-sparse-kmin", "5", Form::Number(0, 256)).idle(ARRAYS),
-    setting("auto-aof-rewrite-min-size", "67108864", SIZE).idle(LOG),
-    setting("auto-aof-rewrite-percentage", "100", SMALL).idle(LOG),
+        .effect("Whether nodes [defragment](memory.md#defragmentation) their memory in the background."),
+    setting("activerehashing", "yes", Form::YesNo).ignored(TABLES),
+    setting("aof-disable-auto-gc", "no", Form::YesNo).ignored(LOG),
+    setting("aof-load-truncated", "yes", Form::YesNo).ignored(LOG),
+    setting("aof-rewrite-incremental-fsync", "yes", Form::YesNo).ignored(LOG),
+    setting("aof-timestamp-enabled", "no", Form::YesNo).ignored(LOG),
+    setting("aof-use-rdb-preamble", "yes", Form::YesNo).ignored(LOG),
+    setting("array-slice-size", "4096", Form::Number(256, 65_536)).ignored(ARRAYS),
+    setting("array-sparse-kmax", "10", Form::Number(0, 256)).ignored(ARRAYS),
+    setting("array-sparse-kmin", "5", Form::Number(0, 256)).ignored(ARRAYS),
+    setting("auto-aof-rewrite-min-size", "67108864", SIZE).ignored(LOG),
+    setting("auto-aof-rewrite-percentage", "100", SMALL).ignored(LOG),
     setting("busy-reply-threshold", "5000", COUNT).formerly("lua-time-limit")
-        .says("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, they wait."),
+        .effect("Milliseconds after which a [long script](scripts.md#long-scripts) can be killed, and other clients of its shard get `BUSY`. With 0, they wait."),
     setting("client-output-buffer-limit", "", Form::OutputLimits)
-        .says("[Limits on the unread output](limits.md#output-buffers) of each client. Overrides `redis.output_buffer_limit` and `redis.pubsub_buffer_limit`."),
-    setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).idle(SLOTS),
-    setting("cluster-allow-reads-when-down", "no", Form::YesNo).idle(SLOTS),
-    setting("cluster-allow-replica-migration", "yes", Form::YesNo).idle(SLOTS),
-    setting("cluster-announce-bus-port", "0", PORT).idle(SLOTS),
-    setting("cluster-announce-hostname", "", Form::Text).idle(SLOTS),
-    setting("cluster-announce-human-nodename", "", Form::Text).idle(SLOTS),
-    setting("cluster-announce-ip", "", Form::Text).idle(SLOTS),
-    setting("cluster-announce-port", "0", PORT).idle(SLOTS),
-    setting("cluster-announce-tls-port", "0", PORT).idle(SLOTS),
-    setting("cluster-link-sendbuf-limit", "0", COUNT).idle(SLOTS),
-    setting("cluster-migration-barrier", "1", SMALL).idle(SLOTS),
-    setting("cluster-node-timeout", "15000", COUNT).idle(SLOTS),
-    setting("cluster-preferred-endpoint-type", "ip", Form::Word(&["ip", "hostname", "unknown-endpoint"])).idle(SLOTS),
-    setting("cluster-replica-no-failover", "no", Form::YesNo).formerly("cluster-slave-no-failover").idle(SLOTS),
-    setting("cluster-replica-validity-factor", "10", SMALL).formerly("cluster-slave-validity-factor").idle(SLOTS),
-    setting("cluster-require-full-coverage", "yes", Form::YesNo).idle(SLOTS),
-    setting("crash-log-enabled", "yes", Form::YesNo).idle(PROCESS),
-    setting("crash-memcheck-enabled", "yes", Form::YesNo).idle(PROCESS),
+        .effect("[Limits on the unread output](limits.md#output-buffers) of each client. Overrides `redis.output_buffer_limit` and `redis.pubsub_buffer_limit`."),
+    setting("cluster-allow-pubsubshard-when-down", "yes", Form::YesNo).ignored(SLOTS),
+    setting("cluster-allow-reads-when-down", "no", Form::YesNo).ignored(SLOTS),
+    setting("cluster-allow-replica-migration", "yes", Form::YesNo).ignored(SLOTS),
+    setting("cluster-announce-bus-port", "0", PORT).ignored(SLOTS),
+    setting("cluster-announce-hostname", "", Form::Text).ignored(SLOTS),
+    setting("cluster-announce-human-nodename", "", Form::Text).ignored(SLOTS),
+    setting("cluster-announce-ip", "", Form::Text).ignored(SLOTS),
+    setting("cluster-announce-port", "0", PORT).ignored(SLOTS),
+    setting("cluster-announce-tls-port", "0", PORT).ignored(SLOTS),
+    setting("cluster-link-sendbuf-limit", "0", COUNT).ignored(SLOTS),
+    setting("cluster-migration-barrier", "1", SMALL).ignored(SLOTS),
+    setting("cluster-node-timeout", "15000", COUNT).ignored(SLOTS),
+    setting("cluster-preferred-endpoint-type", "ip", Form::Word(&["ip", "hostname", "unknown-endpoint"])).ignored(SLOTS),
+    setting("cluster-replica-no-failover", "no", Form::YesNo).formerly("cluster-slave-no-failover").ignored(SLOTS),
+    setting("cluster-replica-validity-factor", "10", SMALL).formerly("cluster-slave-validity-factor").ignored(SLOTS),
+    setting("cluster-require-full-coverage", "yes", Form::YesNo).ignored(SLOTS),
+    setting("crash-log-enabled", "yes", Form::YesNo).ignored(PROCESS),
+    setting("crash-memcheck-enabled", "yes", Form::YesNo).ignored(PROCESS),
     setting("databases", "16", Form::Number(16, 256))
-        .says("The number of databases, from 16 to 256. It can only be raised, because a lower number could hide keys."),
-    setting("dynamic-hz", "yes", Form::YesNo).idle(EXPIRY),
+        .effect("The number of databases, from 16 to 256. It can only be raised, because a lower number could hide keys."),
+    setting("dynamic-hz", "yes", Form::YesNo).ignored(EXPIRY),
     setting("hash-max-listpack-entries", "512", COUNT).formerly("hash-max-ziplist-entries")
-        .says("Maximum number of fields in a packed hash."),
+        .effect("Maximum number of fields in a packed hash."),
     setting("hash-max-listpack-value", "64", SIZE).formerly("hash-max-ziplist-value")
-        .says("Maximum size in bytes of a field or value in a packed hash."),
+        .effect("Maximum size in bytes of a field or value in a packed hash."),
     setting("hll-sparse-max-bytes", "3000", SIZE)
-        .says("Maximum size in bytes of a sparse HyperLogLog."),
-    setting("hz", "10", SMALL).idle(EXPIRY),
-    setting("jemalloc-bg-thread", "yes", Form::YesNo).idle(ALLOCATOR),
+        .effect("Maximum size in bytes of a sparse HyperLogLog."),
+    setting("hz", "10", SMALL).ignored(EXPIRY),
+    setting("jemalloc-bg-thread", "yes", Form::YesNo).ignored(ALLOCATOR),
     setting("latency-monitor-threshold", "0", COUNT)
-        .says("`LATENCY` records events that take at least this many milliseconds; 0 disables it."),
+        .effect("`LATENCY` records events that take at least this many milliseconds; 0 disables it."),
     setting("latency-tracking", "yes", Form::YesNo)
-        .says("Whether `LATENCY HISTOGRAM` and `INFO latencystats` report command latencies."),
+        .effect("Whether `LATENCY HISTOGRAM` and `INFO latencystats` report command latencies."),
     setting(
         "latency-tracking-info-percentiles",
         "50 99 99.9",
         Form::Percentiles,
     )
-        .says("The percentiles that `INFO latencystats` reports."),
-    setting("lazyfree-lazy-eviction", "no", Form::YesNo).idle(LARGE),
-    setting("lazyfree-lazy-expire", "no", Form::YesNo).idle(LARGE),
-    setting("lazyfree-lazy-server-del", "no", Form::YesNo).idle(LARGE),
-    setting("lazyfree-lazy-user-del", "no", Form::YesNo).idle(LARGE),
-    setting("lazyfree-lazy-user-flush", "no", Form::YesNo).idle(LARGE),
-    setting("lfu-decay-time", "1", SMALL).idle(COUNTERS),
-    setting("lfu-log-factor", "10", SMALL).idle(COUNTERS),
-    setting("list-compress-depth", "0", SMALL).idle("lists are not compressed"),
+        .effect("The percentiles that `INFO latencystats` reports."),
+    setting("lazyfree-lazy-eviction", "no", Form::YesNo).ignored(LARGE),
+    setting("lazyfree-lazy-expire", "no", Form::YesNo).ignored(LARGE),
+    setting("lazyfree-lazy-server-del", "no", Form::YesNo).ignored(LARGE),
+    setting("lazyfree-lazy-user-del", "no", Form::YesNo).ignored(LARGE),
+    setting("lazyfree-lazy-user-flush", "no", Form::YesNo).ignored(LARGE),
+    setting("lfu-decay-time", "1", SMALL).ignored(COUNTERS),
+    setting("lfu-log-factor", "10", SMALL).ignored(COUNTERS),
+    setting("list-compress-depth", "0", SMALL).ignored("lists are not compressed"),
     setting("list-max-listpack-size", "-2", Form::Number(-INT - 1, INT))
         .formerly("list-max-ziplist-size")
-        .says("Maximum size of a list node: elements if positive; -1 to -5 mean 4 to 64 KiB."),
-    setting("loglevel", "notice", Form::Word(&["debug", "verbose", "notice", "warning"])).idle(PROCESS),
-    setting("masteruser", "", Form::Text).idle(REPLICAS),
+        .effect("Maximum size of a list node: elements if positive; -1 to -5 mean 4 to 64 KiB."),
+    setting("loglevel", "notice", Form::Word(&["debug", "verbose", "notice", "warning"])).ignored(PROCESS),
+    setting("masteruser", "", Form::Text).ignored(REPLICAS),
     setting("maxmemory", "0", SIZE)
-        .says("Limit in bytes on each node's data, as reported by `used_memory` in `INFO`. With 0, the [memory guard](memory.md) applies."),
+        .effect("Limit in bytes on each node's data, as reported by `used_memory` in `INFO`. With 0, the [memory guard](memory.md) applies."),
     setting("maxmemory-clients", "0", Form::MemoryOrPercent)
-        .says("Limit on the [buffers of all clients](limits.md#client-memory) of each node, in bytes or as a percentage of `maxmemory`. With 0, it follows from the node's memory."),
+        .effect("Limit on the [buffers of all clients](limits.md#client-memory) of each node, in bytes or as a percentage of `maxmemory`. With 0, it follows from the node's memory."),
     setting("maxmemory-eviction-tenacity", "10", PERCENT)
-        .idle("each log entry evicts a bounded number of keys"),
+        .ignored("each log entry evicts a bounded number of keys"),
     setting("maxmemory-policy", "noeviction", POLICIES)
-        .says("Which keys are evicted when the data exceeds `maxmemory`. If none can be, commands that could add data fail with `OOM`."),
+        .effect("Which keys are evicted when the data exceeds `maxmemory`. If none can be, commands that could add data fail with `OOM`."),
     setting("maxmemory-samples", "5", Form::Number(1, 64))
-        .says("Number of keys sampled for each eviction."),
+        .effect("Number of keys sampled for each eviction."),
     setting("min-replicas-max-lag", "10", SMALL)
         .formerly("min-slaves-max-lag")
-        .idle(REPLICAS),
+        .ignored(REPLICAS),
     setting("min-replicas-to-write", "0", SMALL)
         .formerly("min-slaves-to-write")
-        .says("At most the followers that every write waits for anyway: half of the voters, rounded down. A higher value is refused."),
-    setting("no-appendfsync-on-rewrite", "no", Form::YesNo).idle(LOG),
+        .effect("At most the followers that every write waits for anyway: half of the voters, rounded down. A higher value is refused."),
+    setting("no-appendfsync-on-rewrite", "no", Form::YesNo).ignored(LOG),
     setting("notify-keyspace-events", "", Form::Events)
-        .says("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing, because reads create no log entry. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
-    setting("oom-score-adj", "no", Form::Word(&["no", "yes", "relative", "absolute"])).idle(PROCESS),
-    setting("oom-score-adj-values", "0 200 800", Form::Text).idle(PROCESS),
+        .effect("Which keyspace events are published, as Redis's class letters; `m` (key misses) is accepted but publishes nothing, because reads create no log entry. `S`, `T`, `I` and `V` add the subkey channels, which name the fields of a hash."),
+    setting("oom-score-adj", "no", Form::Word(&["no", "yes", "relative", "absolute"])).ignored(PROCESS),
+    setting("oom-score-adj-values", "0 200 800", Form::Text).ignored(PROCESS),
     setting(
         "proc-title-template",
         "{title} {listen-addr} {server-mode}",
         Form::Text,
     )
-    .idle(PROCESS),
-    setting("propagation-error-behavior", "ignore", Form::Word(&["ignore", "panic", "panic-on-replicas"])).idle(REPLICAS),
-    setting("rdb-del-sync-files", "no", Form::YesNo).idle(LOG),
-    setting("rdb-save-incremental-fsync", "yes", Form::YesNo).idle(LOG),
-    setting("rdbcompression", "yes", Form::YesNo).idle(LOG),
-    setting("repl-backlog-size", "1048576", Form::Memory(1, LONG)).idle(REPLICAS),
-    setting("repl-backlog-ttl", "3600", COUNT).idle(REPLICAS),
-    setting("repl-disable-tcp-nodelay", "no", Form::YesNo).idle(REPLICAS),
+    .ignored(PROCESS),
+    setting("propagation-error-behavior", "ignore", Form::Word(&["ignore", "panic", "panic-on-replicas"])).ignored(REPLICAS),
+    setting("rdb-del-sync-files", "no", Form::YesNo).ignored(LOG),
+    setting("rdb-save-incremental-fsync", "yes", Form::YesNo).ignored(LOG),
+    setting("rdbcompression", "yes", Form::YesNo).ignored(LOG),
+    setting("repl-backlog-size", "1048576", Form::Memory(1, LONG)).ignored(REPLICAS),
+    setting("repl-backlog-ttl", "3600", COUNT).ignored(REPLICAS),
+    setting("repl-disable-tcp-nodelay", "no", Form::YesNo).ignored(REPLICAS),
     setting(
         "repl-diskless-load",
         "disabled",
         Form::Word(&["disabled", "on-empty-db", "swapdb"]),
     )
-    .idle(REPLICAS),
-    setting("repl-diskless-sync", "yes", Form::YesNo).idle(REPLICAS),
-    setting("repl-diskless-sync-delay", "5", SMALL).idle(REPLICAS),
-    setting("repl-diskless-sync-max-replicas", "0", SMALL).idle(REPLICAS),
+    .ignored(REPLICAS),
+    setting("repl-diskless-sync", "yes", Form::YesNo).ignored(REPLICAS),
+    setting("repl-diskless-sync-delay", "5", SMALL).ignored(REPLICAS),
+    setting("repl-diskless-sync-max-replicas", "0", SMALL).ignored(REPLICAS),
     setting("repl-ping-replica-period", "10", Form::Number(1, INT))
         .formerly("repl-ping-slave-period")
-        .idle(REPLICAS),
-    setting("repl-timeout", "60", Form::Number(1, INT)).idle(REPLICAS),
-    setting("replica-announce-ip", "", Form::Text).formerly("slave-announce-ip").idle(REPLICAS),
-    setting("replica-announce-port", "0", PORT).formerly("slave-announce-port").idle(REPLICAS),
-    setting("replica-announced", "yes", Form::YesNo).idle(REPLICAS),
-    setting("replica-ignore-disk-write-errors", "no", Form::YesNo).idle(REPLICAS),
+        .ignored(REPLICAS),
+    setting("repl-timeout", "60", Form::Number(1, INT)).ignored(REPLICAS),
+    setting("replica-announce-ip", "", Form::Text).formerly("slave-announce-ip").ignored(REPLICAS),
+    setting("replica-announce-port", "0", PORT).formerly("slave-announce-port").ignored(REPLICAS),
+    setting("replica-announced", "yes", Form::YesNo).ignored(REPLICAS),
+    setting("replica-ignore-disk-write-errors", "no", Form::YesNo).ignored(REPLICAS),
     setting("replica-ignore-maxmemory", "yes", Form::YesNo)
         .formerly("slave-ignore-maxmemory")
-        .idle(REPLICAS),
+        .ignored(REPLICAS),
     setting("replica-lazy-flush", "no", Form::YesNo)
         .formerly("slave-lazy-flush")
-        .idle(REPLICAS),
+        .ignored(REPLICAS),
     setting("replica-priority", "100", SMALL)
         .formerly("slave-priority")
-        .idle(REPLICAS),
-    setting("replica-read-only", "yes", Form::YesNo).formerly("slave-read-only").idle(REPLICAS),
+        .ignored(REPLICAS),
+    setting("replica-read-only", "yes", Form::YesNo).formerly("slave-read-only").ignored(REPLICAS),
     setting("replica-serve-stale-data", "yes", Form::YesNo).formerly("slave-serve-stale-data")
-        .says("With `no`, reads stay linearizable after `READONLY`. No other reads are ever stale."),
+        .effect("With `no`, reads stay linearizable after `READONLY`. No other reads are ever stale."),
     setting("request-max-steps", "1000000000", Form::Number(1_000_000, LONG))
-        .says("The [work](limits.md#work) that one command or transaction may do on a shard, at least 1,000,000 steps. The default takes 3 to 4 s."),
+        .effect("The [work](limits.md#work) that one command or transaction may do on a shard, at least 1,000,000 steps. The default takes 3 to 4 s."),
     setting("requirepass", "", Form::Password)
-        .says("The password for `AUTH`. Only its hash is stored, so `CONFIG GET` shows only whether one is set. Overrides `redis.password`."),
+        .effect("The password for `AUTH`. Only its hash is stored, so `CONFIG GET` shows only whether one is set. Overrides `redis.password`."),
     setting(
         "sanitize-dump-payload",
         "no",
         Form::Word(&["no", "yes", "clients"]),
     )
-    .idle("`RESTORE` payloads are always validated"),
+    .ignored("`RESTORE` payloads are always validated"),
     setting("save", "", Form::Pairs)
-        .idle("snapshots are triggered by log growth, see `storage.snapshot_every`"),
+        .ignored("snapshots are triggered by log growth, see `storage.snapshot_every`"),
     setting("script-max-memory", "1073741824", Form::Memory(4 << 20, 32 << 30))
-        .says("The memory that the Lua values of one script or function call may take, from 4 MiB to 32 GiB."),
+        .effect("The memory that the Lua values of one script or function call may take, from 4 MiB to 32 GiB."),
     setting("script-max-steps", "3000000000", Form::Number(1000, LONG))
-        .says("The work that one script or function call may do, at least 1,000 steps. The default is roughly what Redis does in 10 s."),
+        .effect("The work that one script or function call may do, at least 1,000 steps. The default is roughly what Redis does in 10 s."),
     setting("search-default-dialect", "1", Form::Number(1, 4))
-        .says("The dialect of a [search](search.md) that names none."),
+        .effect("The dialect of a [search](search.md) that names none."),
     setting("search-max-search-results", "1000000", Form::Number(0, 1_000_000))
-        .says("The most that the offset and count of `FT.SEARCH` may be together."),
+        .effect("The most that the offset and count of `FT.SEARCH` may be together."),
     setting("search-on-timeout", "fail", Form::Word(&["fail"]))
-        .says("Always `fail`, because no result is partial."),
+        .effect("Always `fail`, because no result is partial."),
     setting("search-timeout", "5000", SMALL)
-        .says("The `TIMEOUT` of a search that names none, in milliseconds of work per shard. `request-max-steps` limits it, and 0 means that limit."),
+        .effect("The `TIMEOUT` of a search that names none, in milliseconds of work per shard. `request-max-steps` limits it, and 0 means that limit."),
     setting("set-max-intset-entries", "512", COUNT)
-        .says("Maximum number of members in a set encoded as an intset."),
+        .effect("Maximum number of members in a set encoded as an intset."),
     setting("set-max-listpack-entries", "128", COUNT)
-        .says("Maximum number of members in a packed set; with 0, sets are encoded as in Redis 7.0."),
+        .effect("Maximum number of members in a packed set; with 0, sets are encoded as in Redis 7.0."),
     setting("set-max-listpack-value", "64", SIZE)
-        .says("Maximum size in bytes of a member of a packed set."),
-    setting("shutdown-on-sigint", "default", SIGNALS).idle(LOG),
-    setting("shutdown-on-sigterm", "default", SIGNALS).idle(LOG),
-    setting("shutdown-timeout", "10", SMALL).idle(REPLICAS),
+        .effect("Maximum size in bytes of a member of a packed set."),
+    setting("shutdown-on-sigint", "default", SIGNALS).ignored(LOG),
+    setting("shutdown-on-sigterm", "default", SIGNALS).ignored(LOG),
+    setting("shutdown-timeout", "10", SMALL).ignored(REPLICAS),
     setting("slowlog-log-slower-than", "10000", Form::Number(-1, LONG))
-        .says("The slow log records commands that take at least this many microseconds; -1 disables it."),
+        .effect("The slow log records commands that take at least this many microseconds; -1 disables it."),
     setting("slowlog-max-len", "128", COUNT)
-        .says("Maximum number of slow log entries on each node."),
-    setting("stop-writes-on-bgsave-error", "yes", Form::YesNo).idle(LOG),
+        .effect("Maximum number of slow log entries on each node."),
+    setting("stop-writes-on-bgsave-error", "yes", Form::YesNo).ignored(LOG),
     setting("stream-idmp-duration", "100", Form::Number(1, 86_400))
-        .says("Seconds for which a new stream remembers an idempotent ID of `XADD IDMP`; `XCFGSET` changes it for one stream."),
+        .effect("Seconds for which a new stream remembers an idempotent ID of `XADD IDMP`; `XCFGSET` changes it for one stream."),
     setting("stream-idmp-maxsize", "100", Form::Number(1, 10_000))
-        .says("Number of idempotent IDs that a new stream remembers for each producer."),
+        .effect("Number of idempotent IDs that a new stream remembers for each producer."),
     setting("stream-node-max-bytes", "4096", SIZE)
-        .says("Maximum size in bytes of a stream node; `XTRIM ~` removes whole nodes."),
+        .effect("Maximum size in bytes of a stream node; `XTRIM ~` removes whole nodes."),
     setting("stream-node-max-entries", "100", COUNT)
-        .says("Maximum number of entries in a stream node; `XTRIM ~` removes whole nodes."),
+        .effect("Maximum number of entries in a stream node; `XTRIM ~` removes whole nodes."),
     setting("tcp-keepalive", "300", SMALL)
-        .says("Seconds of silence after which TCP probes a client; three unanswered probes close the connection. Applies to new connections; 0 disables it."),
+        .effect("Seconds of silence after which TCP probes a client; three unanswered probes close the connection. Applies to new connections; 0 disables it."),
     setting("timeout", "0", SMALL)
-        .says("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers, blocked clients and connections with Sentinel lookups are exempt."),
+        .effect("Closes a connection that is idle for this many seconds; 0 disables it. Subscribers, blocked clients and connections with Sentinel lookups are exempt."),
     setting("tracking-table-max-keys", "1000000", COUNT)
-        .says("The most keys that each node tracks for client-side caching; beyond it, some are invalidated. 0 means no limit."),
+        .effect("The most keys that each node tracks for client-side caching; beyond it, some are invalidated. 0 means no limit."),
     setting("zset-max-listpack-entries", "128", COUNT).formerly("zset-max-ziplist-entries")
-        .says("Maximum number of members in a packed sorted set."),
+        .effect("Maximum number of members in a packed sorted set."),
     setting("zset-max-listpack-value", "64", SIZE).formerly("zset-max-ziplist-value")
-        .says("Maximum size in bytes of a member of a packed sorted set."),
+        .effect("Maximum size in bytes of a member of a packed sorted set."),
 ];
 
-/// The setting of that name, present or former, in any case.
+/// The setting with this current or former name, ignoring case.
 pub(crate) fn by_name(name: &[u8]) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| {
         let names = [setting.name, setting.older_name].into_iter();
-        // Most have no older one.
+        // Most settings have no former name.
         let mut names = names.filter(|known| !known.is_empty());
         names.any(|known| known.as_bytes().eq_ignore_ascii_case(name))
     })

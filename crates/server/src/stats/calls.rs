@@ -1,7 +1,7 @@
-//! Calls of commands, and what is counted of each command.
+//! Lists of calls, and the counters of each command.
 //!
-//! What a session does with one piece of input shares one look at the clock: each command that was answered at once
-//! took its even share of the time, and each that had to wait for its shard, a majority and the disk took all of it.
+//! A session times each pass over its buffered input as a whole, not each command. Commands that were answered immediately each get an
+//! equal share of that time. Commands that waited for their shard, a majority and the disk each get all of it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -9,24 +9,24 @@ use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use base::lock;
-use commands::{Command, Reply, Spec};
+use engine::{Command, Reply, Spec};
 
 use super::histogram::{Histogram, Latencies};
 use super::{Stats, add, read};
 
-/// A command, or a subcommand, as one that calls are counted of.
+/// The key under which a command or subcommand is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Counted {
-    /// The id of a command on data that has no subcommands; [`NO_ID`] for all others.
+    /// The id of a data command without subcommands; [`NO_ID`] for all others.
     id: u16,
-    /// Points into the record, which keeps this small and cheap to compare.
+    /// Points into the spec, which keeps this small and cheap to compare.
     name: &'static &'static str,
 }
 
 const NO_ID: u16 = u16::MAX;
 
 impl Counted {
-    /// Of a command on data; `spec` is its record, or that of the subcommand that was called.
+    /// The key of a data command. `spec` is its own spec, or that of the called subcommand.
     #[inline]
     pub(crate) fn of_data(command: &Command, spec: &'static Spec) -> Counted {
         let own = spec.subcommands.is_empty() && std::ptr::eq(&command.spec, spec);
@@ -36,7 +36,7 @@ impl Counted {
         }
     }
 
-    /// Of a command that the session runs, or of a subcommand.
+    /// The key of a session command or a subcommand.
     pub(crate) fn of(spec: &'static Spec) -> Counted {
         Counted {
             id: NO_ID,
@@ -50,24 +50,24 @@ impl Counted {
     }
 }
 
-/// A connection that has sent a long and mixed pipeline once does not keep room for another.
+/// The capacity that a cleared list keeps, so that one long mixed pipeline does not hold memory forever.
 const KEPT_RUNS: usize = 64;
 
-/// Calls in their order, those of the same command that follow each other in one.
+/// A run-length encoded list of calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls(Vec<Run>);
 
 #[derive(Debug)]
 struct Run {
-    /// None for what has a reply and does not count, like what is queued after MULTI.
+    /// `None` for a call that has a reply but is not counted, such as one queued after `MULTI`.
     command: Option<Counted>,
     calls: u32,
     failed: u32,
-    /// Of an EXEC: what it runs.
+    /// For an `EXEC`, its queued calls.
     inner: Option<Box<Calls>>,
 }
 
-/// Where a list of calls ended once.
+/// A saved end of a list of calls, for [`Calls::truncate`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct End {
     runs: usize,
@@ -75,11 +75,11 @@ pub(crate) struct End {
     failed: u32,
 }
 
-/// How many calls of a list have their replies.
+/// A cursor over a list of calls, which advances with each reply.
 #[derive(Debug, Default)]
 pub(crate) struct Seen {
     replies: usize,
-    /// A run that is not behind them, and how many calls there are before it.
+    /// A run at or before the cursor. `before` is the number of calls that precede that run.
     run: usize,
     before: usize,
 }
@@ -137,7 +137,7 @@ impl Calls {
         }
     }
 
-    /// Forgets what came after that.
+    /// Drops the calls that were added after `end`.
     pub(crate) fn truncate(&mut self, end: End) {
         self.0.truncate(end.runs);
         if let Some(last) = self.0.last_mut() {
@@ -145,7 +145,7 @@ impl Calls {
         }
     }
 
-    /// Forgets so many of the last calls, none of which has failed.
+    /// Drops the last `count` calls, none of which has failed.
     pub(crate) fn drop_last(&mut self, count: usize) {
         for _ in 0..count {
             if let Some(last) = self.0.last_mut() {
@@ -155,17 +155,16 @@ impl Calls {
         }
     }
 
-    /// The next call has come to that reply; `seen` tells how far that was. Errors within it, of what an EXEC has run, are
-    /// counted here.
+    /// Records the reply to the call at `seen`, and advances that cursor. Errors nested in the reply to an `EXEC` are added to `stats`.
     #[inline]
     pub(crate) fn note_reply(&mut self, seen: &mut Seen, reply: &Reply<'_>, stats: &Stats) {
         if let Reply::Error(_) | Reply::Array(_) = reply {
-            self.look_at_reply(seen, reply, stats);
+            self.count_errors(seen, reply, stats);
         }
         seen.replies += 1;
     }
 
-    fn look_at_reply(&mut self, seen: &mut Seen, reply: &Reply<'_>, stats: &Stats) {
+    fn count_errors(&mut self, seen: &mut Seen, reply: &Reply<'_>, stats: &Stats) {
         while let Some(run) = self.0.get_mut(seen.run) {
             if seen.replies >= seen.before + run.calls as usize {
                 seen.before += run.calls as usize;
@@ -189,13 +188,13 @@ impl Calls {
         }
     }
 
-    /// How many they are.
+    /// The number of calls.
     pub(crate) fn len(&self) -> u32 {
         self.0.iter().map(|run| run.calls).sum()
     }
 }
 
-/// What one core counts of one command.
+/// One core's counters for one command.
 #[derive(Debug, Default)]
 struct Counter {
     calls: AtomicU64,
@@ -205,7 +204,7 @@ struct Counter {
     latencies: Histogram,
 }
 
-/// What one core counts of all commands.
+/// One core's counters for all commands.
 #[derive(Debug)]
 pub(super) struct Counters {
     /// By command id.
@@ -215,7 +214,7 @@ pub(super) struct Counters {
 
 impl Default for Counters {
     fn default() -> Counters {
-        let ids = commands::COMMANDS.iter().map(|command| command.id.0);
+        let ids = engine::COMMANDS.iter().map(|command| command.id.0);
         let last = ids.max().unwrap_or(0);
         Counters {
             of_data: (0..=last).map(|_| OnceLock::new()).collect(),
@@ -233,7 +232,7 @@ impl Counters {
         count(others.entry(*command.name).or_default());
     }
 
-    /// All those calls were answered; each took that long. Tells how many they were.
+    /// Counts answered calls that took `nanos` each, and returns their number.
     pub(super) fn note_calls(&self, calls: &Calls, nanos: u64) -> u64 {
         let mut counted = 0;
         for run in &calls.0 {
@@ -257,21 +256,21 @@ impl Counters {
         counted
     }
 
-    /// One call was answered.
+    /// Counts one answered call.
     pub(super) fn note_call(&self, command: Counted, failed: bool, took: Duration) {
         let mut calls = Calls::default();
         calls.push(Some(command), failed);
         self.note_calls(&calls, took.as_nanos() as u64);
     }
 
-    /// A call was refused before it ran.
+    /// Counts a call that was refused before it ran.
     pub(super) fn note_rejected(&self, command: Counted) {
         self.with(command, |counter| add(&counter.rejected, 1));
     }
 
-    /// Adds all of it to what other cores have counted.
+    /// Adds these counters to the totals.
     pub(super) fn add_to(&self, totals: &mut BTreeMap<&'static str, CommandTotals>) {
-        for command in commands::COMMANDS {
+        for command in engine::COMMANDS {
             let counter = self.of_data.get(usize::from(command.id.0));
             if let Some(counter) = counter.and_then(OnceLock::get) {
                 totals.entry(command.spec.name).or_default().add(counter);
@@ -284,7 +283,7 @@ impl Counters {
     }
 }
 
-/// What all cores have counted of one command.
+/// The counters of one command, summed over all cores.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct CommandTotals {
     pub(crate) calls: u64,
@@ -319,7 +318,7 @@ mod tests {
     #[test]
     fn every_data_command_is_counted_once_and_without_the_lock() {
         let counters = Counters::default();
-        for command in commands::COMMANDS {
+        for command in engine::COMMANDS {
             let counted = Counted {
                 id: command.id.0,
                 name: &command.spec.name,
@@ -328,7 +327,7 @@ mod tests {
         }
         let mut totals = BTreeMap::new();
         counters.add_to(&mut totals);
-        assert_eq!(totals.len(), commands::COMMANDS.len());
+        assert_eq!(totals.len(), engine::COMMANDS.len());
         assert!(totals.values().all(|total| total.calls == 1));
         assert!(counters.others.lock().unwrap().is_empty());
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 const CUSTOM_MAX: usize = 128;
 /// A longer first word counts as `ERR`, as in Redis.
 const CODE_BYTES_MAX: usize = 30;
-/// Counts the errors with further codes. The name is Valkey's.
+/// The code under which errors beyond that limit are counted. The name is Valkey's.
 const OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 
 #[rustfmt::skip]
@@ -19,7 +19,7 @@ const OWN: &[&str] = &[
     "UNBLOCKED", "UNCERTAIN", "UNKILLABLE", "WRONGPASS", "WRONGTYPE",
 ];
 
-/// See the module.
+/// The number of error replies for each code.
 #[derive(Debug, Default)]
 pub(crate) struct ErrorCounts {
     by_code: BTreeMap<String, u64>,

@@ -1,14 +1,14 @@
-//! How long calls took, as counts in buckets that are each an eighth wider than the one before.
+//! Latency histograms with logarithmic buckets, eight per doubling.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Each doubling of the time has so many buckets.
+/// The number of buckets per doubling of the time.
 const PER_OCTAVE: u64 = 8;
-/// What took 2^40 ns, 18 minutes, or longer, is all in the last one.
+/// The last bucket holds all times from 2^40 ns (18 minutes) on.
 const OCTAVES: u64 = 40;
 const BUCKETS: usize = ((OCTAVES - 2) * PER_OCTAVE) as usize;
 
-/// Counts with one writer.
+/// One core's histogram, which has a single writer.
 #[derive(Debug)]
 pub(super) struct Histogram([AtomicU64; BUCKETS]);
 
@@ -38,7 +38,7 @@ fn longest(bucket: usize) -> u64 {
 }
 
 impl Histogram {
-    /// So many calls took that long each.
+    /// Counts `calls` that took `nanos` each.
     #[inline]
     pub(super) fn note(&self, nanos: u64, calls: u64) {
         super::add(&self.0[bucket(nanos)], calls);
@@ -88,7 +88,7 @@ impl Latencies {
         self.0.iter().sum()
     }
 
-    /// So many nanoseconds were enough for that part of the calls, of a hundred.
+    /// The latency in nanoseconds at this percentile, from 0 to 100.
     pub fn percentile(&self, percent: f64) -> u64 {
         let calls = self.calls();
         let rank = (percent / 100.0 * calls as f64).ceil().max(1.0) as u64;
@@ -100,22 +100,21 @@ impl Latencies {
         self.0.iter().position(reaches).map_or(0, longest)
     }
 
-    /// How many calls took at most 1, 2, 4... microseconds, for those limits below which there are more than below the
-    /// one before, up to the one that covers all.
+    /// Cumulative counts for the limits 1, 2, 4... microseconds, as in `LATENCY HISTOGRAM`. Limits that add no calls are omitted.
     pub(crate) fn by_doubling(&self) -> Vec<(u64, u64)> {
-        let (mut found, mut seen, mut told) = (Vec::new(), 0, 0);
+        let (mut found, mut seen, mut reported) = (Vec::new(), 0, 0);
         let mut limit = 1;
         for (bucket, count) in self.0.iter().enumerate() {
             while longest(bucket) >= limit * 1024 {
-                if seen > told {
+                if seen > reported {
                     found.push((limit, seen));
-                    told = seen;
+                    reported = seen;
                 }
                 limit *= 2;
             }
             seen += count;
         }
-        if seen > told {
+        if seen > reported {
             found.push((limit, seen));
         }
         found

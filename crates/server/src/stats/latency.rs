@@ -1,4 +1,4 @@
-//! Moments at which something took long: LATENCY.
+//! The latency spikes that `LATENCY` reports.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use base::{Timestamp, lock};
 
-/// So many samples are kept of each event.
+/// The number of samples kept for each event.
 const SAMPLES: usize = 160;
 
-/// What took long. Each event has at most one sample in a second, the longest.
+/// The latency spikes by event. Each event keeps at most one sample per second, the longest.
 #[derive(Debug, Default)]
 pub(crate) struct Latency(Mutex<BTreeMap<&'static str, Event>>);
 
@@ -21,7 +21,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    /// When, in seconds of Unix time, and how many milliseconds it took.
+    /// Each sample as its Unix time in seconds and its duration in milliseconds.
     pub(crate) fn samples(&self) -> impl Iterator<Item = (u64, u64)> {
         self.samples.iter().copied()
     }
@@ -52,7 +52,7 @@ impl Latency {
         lock(&self.0).clone()
     }
 
-    /// Forgets these events, or all; how many there were.
+    /// Removes the named events, or all if none is named. Returns the number removed.
     pub(crate) fn reset(&self, names: &[&[u8]]) -> usize {
         let mut events = lock(&self.0);
         let before = events.len();

@@ -1,4 +1,4 @@
-//! The metrics of the whole node: the sums over its cores and replicas, and what is derived from them.
+//! The metrics of the whole node: the sums over its cores and replicas, and the rates derived from them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,19 +11,20 @@ use super::rate::Rate;
 use super::{Stats, Totals};
 use crate::clients::memory::ClientMemory;
 
-/// See the module.
+/// Aggregates the counters of a node's cores and replicas.
 pub(crate) struct Metrics {
     store: Arc<Store>,
     clients: Arc<ClientMemory>,
     pub(crate) cores: Vec<Arc<Stats>>,
-    /// The calls of this node's scripts that were forwarded or ran as transactions. Keyspaces count those of the others.
+    /// The commands called by those scripts of this node's clients that were forwarded to another node or ran as transactions. The calls of
+    /// all other scripts are counted in the keyspace on which they ran.
     pub(crate) script_calls: Mutex<ScriptCalls>,
     pub(crate) usage: super::workload::NodeUsage,
-    /// What had been counted when `CONFIG RESETSTAT` was last called.
+    /// The totals at the last `CONFIG RESETSTAT`.
     at_reset: Mutex<Totals>,
-    /// Of commands, of bytes that come in, and of bytes that go out.
+    /// The rates of commands, input bytes and output bytes.
     rates: Mutex<[Rate; 3]>,
-    /// The most memory that the data was seen to take.
+    /// The highest sampled memory use of the data.
     pub(crate) memory_peak: AtomicU64,
 }
 
@@ -45,22 +46,28 @@ impl Metrics {
         }
     }
 
-    /// What was counted since the start or the last reset.
+    /// The totals since the start or the last reset.
     pub(crate) fn totals(&self) -> Totals {
         let reset = lock(&self.at_reset);
-        self.all_totals().since(&reset)
+        self.all_totals(true).since(&reset)
     }
 
-    /// Starts to count anew.
+    /// The same with [`Totals::calls`] empty, in a time that does not grow with the number of commands in use.
+    pub(crate) fn totals_without_calls(&self) -> Totals {
+        let reset = lock(&self.at_reset);
+        self.all_totals(false).since(&reset)
+    }
+
+    /// Applies `CONFIG RESETSTAT`.
     pub(crate) fn reset(&self) {
         self.cores.iter().for_each(|stats| stats.reset_errors());
-        *lock(&self.at_reset) = self.all_totals();
+        *lock(&self.at_reset) = self.all_totals(true);
         self.store.reset_lazy_frees();
         self.store.defrag.reset_stats();
         self.store.reset_cross_shard_stats();
     }
 
-    /// Commands a second, and bytes a second that come in and go out, lately.
+    /// The recent commands, input bytes and output bytes per second.
     pub(crate) fn rates(&self) -> [u64; 3] {
         let now = SystemClock.now();
         let counts = Stats::traffic(self.cores.iter().map(|stats| &**stats));
@@ -68,8 +75,8 @@ impl Metrics {
         std::array::from_fn(|index| rates[index].sample(now, counts[index]))
     }
 
-    fn all_totals(&self) -> Totals {
-        let mut totals = Totals::of(self.cores.iter().map(|stats| &**stats));
+    fn all_totals(&self, with_calls: bool) -> Totals {
+        let mut totals = Totals::of(self.cores.iter().map(|stats| &**stats), with_calls);
         totals.evicted_clients = self.clients.evicted();
         for keyspace in self.store.keyspace_metrics() {
             let lookups = keyspace.lookups;
@@ -78,9 +85,9 @@ impl Metrics {
             totals.expired += keyspace.expired_keys;
             totals.expired_fields += keyspace.expired_fields;
             totals.evicted += keyspace.evicted_keys;
-            totals.add_script_calls(&lock(&keyspace.script_calls));
+            totals.add_script_calls(&lock(&keyspace.script_calls), with_calls);
         }
-        totals.add_script_calls(&lock(&self.script_calls));
+        totals.add_script_calls(&lock(&self.script_calls), with_calls);
         totals
     }
 
@@ -90,7 +97,7 @@ impl Metrics {
         self.usage.collect(samplers, &self.store);
     }
 
-    /// The memory that the data takes, and the most that it was seen to take.
+    /// The current and the peak memory use of the data.
     pub(crate) fn memory_used(&self) -> (u64, u64) {
         let used = self
             .store
@@ -101,7 +108,7 @@ impl Metrics {
         (used, peak.max(used))
     }
 
-    /// What the data takes while there is none.
+    /// The memory use of empty shards.
     pub(crate) fn memory_at_start(&self) -> u64 {
         (size_of::<ShardState>() * self.store.shards()) as u64
     }

@@ -1,11 +1,10 @@
-//! Commands a second, without a timer.
+//! Per-second rates of counters, computed without a timer.
 
 use std::time::Duration;
 
 use base::Timestamp;
 
-/// A rate over the time since it was last asked for: over the last one or two seconds when asked
-/// often, else over all the time since the question before.
+/// The rate of a counter. It covers the last one or two seconds if it is sampled often, and otherwise the time since the previous sample.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rate {
     older: Sample,
@@ -33,7 +32,7 @@ impl Rate {
         }
     }
 
-    /// The rate, now that the counter has come to `count`.
+    /// Records the counter's current value, and returns the rate per second.
     pub(crate) fn sample(&mut self, now: Timestamp, count: u64) -> u64 {
         if now.since(self.newer.at) >= LEAST {
             self.older = self.newer;
@@ -50,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_is_of_the_time_since_the_last_question() {
+    fn the_rate_covers_the_time_since_the_last_sample() {
         let at = Timestamp::from_millis;
         let mut rate = Rate::new(at(0));
         assert_eq!(rate.sample(at(500), 100), 100, "of a whole second at least");

@@ -13,13 +13,13 @@ const SECRET_PARAMETERS: [&str; 7] = [
     "tls-client-key-file-pass",
 ];
 
-/// The arguments, of which those that are or may be a secret are replaced.
+/// The arguments, with each possible secret replaced by [`REDACTED`].
 pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
     let is = |place: usize, word: &str| {
         args.get(place)
             .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
-    // Everything from here on.
+    // All arguments from this position on are secret.
     let from = match () {
         () if is(0, "auth") => 1,
         () if is(0, "acl") && (is(1, "setuser") || is(1, "getuser") || is(1, "deluser")) => 2,
@@ -35,7 +35,8 @@ pub(crate) fn redacted<'a>(args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8
                 .is_some_and(|place| is(place, word))
         };
         let secret = place >= from
-            // At any position: after a missing value, names and values have changed places.
+            // Look for a secret parameter's name at every position, not only every second one: if a value is missing, the later names and
+            // values have swapped places.
             || sets && SECRET_PARAMETERS.iter().any(|name| before(1, name))
             || hello && (before(1, "auth") || before(2, "auth"))
             || migrate && (before(1, "auth") || before(1, "auth2") || before(2, "auth2"));

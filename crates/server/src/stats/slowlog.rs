@@ -1,7 +1,7 @@
-//! The calls that took longest: SLOWLOG.
+//! `SLOWLOG`: the most recent slow calls.
 //!
-//! A call is looked at once it was answered, and only then are its arguments read once more, from the input that still
-//! holds them: a fast one costs nothing.
+//! A call's duration is checked after its reply. Only a slow call has its arguments parsed again from the retained input, so fast calls cost
+//! nothing.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,11 +12,11 @@ use base::{Timestamp, lock};
 
 use crate::stats::redacted::redacted;
 
-/// So many arguments are kept of a call, and so many bytes of each.
+/// The limits of an entry: its number of arguments, and the bytes of each.
 const ARGS: usize = 32;
 const ARG_BYTES: usize = 128;
 
-/// One call.
+/// One entry of the slow log.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowCall {
     pub(crate) id: u64,
@@ -37,15 +37,15 @@ impl SlowCall {
     }
 }
 
-/// What is kept of the arguments of a call, one behind the other.
+/// The stored arguments of a call, concatenated.
 #[derive(Clone, Debug, Default)]
 struct Words {
-    /// Each behind its length, which fits a byte.
+    /// Each argument follows its one-byte length.
     bytes: Vec<u8>,
 }
 
 impl Words {
-    /// Replaces them with these arguments: no secrets, and not too much.
+    /// Stores these arguments, redacted and truncated.
     fn set(&mut self, args: &[&[u8]]) {
         self.bytes.clear();
         let all = args.len();
@@ -83,8 +83,8 @@ pub(crate) struct Kept {
 }
 
 impl Kept {
-    /// Keeps a call of a client, and at most `most` in all. On an overloaded node every call is slow, so it takes over the memory of
-    /// the one that it displaces.
+    /// Adds a call, and truncates the log to `most` entries. On an overloaded node every call is slow, so the new entry reuses the buffers
+    /// of the one that it displaces.
     pub(crate) fn add(
         &mut self,
         args: &[&[u8]],
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_of_a_call_is_that_of_redis() {
+    fn arguments_are_truncated_as_in_redis() {
         let (long, number) = ("A".repeat(129), "1".to_owned());
         let (log, address) = (SlowLog::default(), SocketAddr::from(([127, 0, 0, 1], 1)));
         let shown = |args: &[&str]| -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Samples this node's requests by the stems of their keys, for the plan of a resize and for the status. See ADR 40.
+//! Samples this node's requests by their key prefixes, for the plan of a resize and for the status. See ADR 40.
 //!
 //! Each core samples what its clients send, and each replica the keys that its scripts use. Once a second the samples are collected here.
 
@@ -7,12 +7,13 @@ use std::sync::Mutex;
 
 use base::usage::{LoadSampler, SPANNING_MAX, Sample, ShapeSampler, Usage};
 use base::{SlotMap, lock};
-use commands::split::Split;
-use commands::{Spec, Traits};
+use engine::split::Split;
+use engine::{Spec, Traits};
 
 /// Counts halve after this many seconds.
 const HALF_LIFE_SECONDS: u64 = 1800;
-/// A kind of request keeps spanning shards if it did [`SPANNING_MIN`] times in each of the last two periods of this many seconds.
+/// A kind of request counts as persistently cross-shard if it spanned shards [`SPANNING_MIN`] times in each of the last two periods of this
+/// many seconds.
 const PERIOD_SECONDS: u64 = 4;
 const SPANNING_MIN: u64 = 8;
 
@@ -52,7 +53,8 @@ impl Samplers {
 
 #[cold]
 fn sample(spec: &Spec, args: &[&[u8]], slots: &SlotMap) -> Sample {
-    // Each shard runs its part of an MSET or a DEL without the others.
+    // Sample only the first key of a command such as `MSET` or `DEL`. Each shard runs its part of those independently, so their keys need
+    // not be placed together.
     let is_divisible =
         matches!(spec.split, Split::ByKey(_)) || spec.has(Traits::SPLIT_IN_TRANSACTION);
     let keys = spec

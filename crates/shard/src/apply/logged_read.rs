@@ -1,17 +1,17 @@
 //! Runs a read that is in the log because a write of its request follows it.
 //!
-//! It gets a small allowance, which all replicas enforce alike. If it needs more, it halts with the writes behind it. Its client's node
-//! then sends it by itself, and sends those writes only if it succeeds.
+//! Such a read has limits on its work and reply size, which all replicas enforce identically. If it exceeds them, it halts: it and the
+//! writes after it have no effect. The client's node then sends the read alone, and sends those writes only if the read succeeds.
 
-use commands::cross::Halt;
-use commands::pinned::{self, Limits};
-use commands::{Command, ReadContext, Reply, Traits};
+use engine::cross::Halt;
+use engine::pinned::{self, Limits};
+use engine::{Command, ReadContext, Reply, Traits};
 use keyspace::{NoTouch, ShardState};
 
 use super::{Batch, ENTRY_STEPS, SHORT_REPLY_BYTES, charge};
 
 impl Batch {
-    /// `None` if `allowance` is too small. The reply is null unless this replica `answers` the request.
+    /// Runs a logged read. Returns `None` if `allowance` is too small. The reply is null unless this replica `answers` the request.
     #[inline(never)]
     pub(super) fn run_read(
         &mut self,
@@ -42,7 +42,8 @@ impl Batch {
         };
         let ran = pinned::run(state, (command, args), context, limits, answers);
         Some(match (ran, known_bytes) {
-            // The other replicas have not run it, so nothing may depend on its outcome.
+            // The reply's size was known in advance, so the replicas that do not answer the client have skipped this read. The state must
+            // therefore not depend on its outcome.
             (ran, Some(bytes)) => {
                 self.count_reply(bytes);
                 ran.map_or_else(|refusal| refusal, |(reply, _)| reply)

@@ -16,7 +16,7 @@ fn for_each_call(calls: &str, mut visit: impl FnMut(&'static Command, &[&[u8]]))
         };
         let words: Vec<Vec<u8>> = call.split(' ').map(word).collect();
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        visit(commands::by_name(args[0]).unwrap(), &args);
+        visit(engine::by_name(args[0]).unwrap(), &args);
     }
 }
 
@@ -31,13 +31,14 @@ fn pipeline(calls: &str) -> Commands {
 fn multi(calls: &str) -> Commands {
     let mut queued = Vec::new();
     for_each_call(calls, |command, args| {
-        commands::log::encode(&mut queued, command.id, Db::default(), &args[1..]);
+        engine::log::encode(&mut queued, command.id, Db::default(), &args[1..]);
     });
     Commands::at_once(&EXEC, Db::default(), &[b"exec", b"", &queued])
 }
 
 struct Replicas {
     format: Format,
+    in_flight: u16,
     leader: ShardState,
     follower: ShardState,
 }
@@ -46,6 +47,7 @@ impl Replicas {
     fn new(format: Format, calls: &str) -> Replicas {
         let mut replicas = Replicas {
             format,
+            in_flight: 0,
             leader: ShardState::new(1),
             follower: ShardState::new(1),
         };
@@ -58,6 +60,7 @@ impl Replicas {
         let (mut bytes, mut effects) = (Vec::new(), Effects::default());
         let header = BatchHeader {
             format: self.format,
+            in_flight: self.in_flight,
             ..BatchHeader::new(Timestamp::from_millis(1), 1)
         };
         header.encode(&mut bytes);
@@ -110,6 +113,22 @@ fn writes_halt_once_their_entry_has_returned_too_much() {
         assert_eq!(replicas.apply(pipeline(&"lpop l;".repeat(70))), replies);
         assert_eq!(replicas.apply(multi("llen l")), left);
     }
+}
+
+#[test]
+fn the_entries_in_flight_share_the_limit_on_replies() {
+    let mut replicas = Replicas::new(Format::LATEST, &"rpush l BIG;".repeat(110));
+    let pops = |count| pipeline(&"lpop l;".repeat(count));
+    assert_eq!(replicas.apply(pops(40)), "40 big");
+    replicas.in_flight = 1;
+    assert_eq!(replicas.apply(pops(40)), "24 big, 16 halt");
+    replicas.in_flight = 2;
+    assert_eq!(replicas.apply(pipeline("rpush n 1;lpop l")), "1 =1, 1 halt");
+    // The leader has applied the first of them.
+    assert_eq!(replicas.apply(pops(41)), "40 big, 1 halt");
+    replicas.in_flight = 0;
+    assert_eq!(replicas.apply(multi("llen l")), "1 =6");
+    assert_eq!(replicas.leader.recent_replies.bytes(9), 0);
 }
 
 #[test]
@@ -262,7 +281,7 @@ fn writes_halt_behind_a_read_only_script_whose_reply_is_too_large() {
     ] {
         let mut commands = Commands::default();
         for_each_call(&format!("eval_ro {script} 0"), |command, args| {
-            let (logged, args) = commands::logged_script(command, args);
+            let (logged, args) = engine::logged_script(command, args);
             commands.push(logged, Db::default(), &args);
         });
         for_each_call("del a", |it, args| commands.push(it, Db::default(), args));
@@ -302,12 +321,12 @@ fn only_reads_of_values_join_the_slow_reads() {
         )
         .is_some()
     };
-    assert!(!is_answered(commands::by_name(b"get").unwrap()));
+    assert!(!is_answered(engine::by_name(b"get").unwrap()));
     for command in [
         &cross::mark::MARK,
         &cross::EXPECT,
         &cross::protocol::AWAIT,
-        &commands::messages::BARRIER,
+        &engine::messages::BARRIER,
     ] {
         assert!(is_answered(command), "{}", command.spec.name);
     }
@@ -317,10 +336,10 @@ fn only_reads_of_values_join_the_slow_reads() {
 fn only_reads_of_values_need_a_job_once_the_allowance_is_spent() {
     let state = ShardState::new(1);
     let reads = [
-        commands::by_name(b"get").unwrap(),
-        &commands::libraries::GENERATION,
-        &commands::transaction::WATCH,
-        &commands::watch::ASK,
+        engine::by_name(b"get").unwrap(),
+        &engine::libraries::GENERATION,
+        &engine::transaction::WATCH,
+        &engine::watch::ASK,
     ];
     let jobs = reads.iter().filter(|read| {
         let args = [read.spec.name.as_bytes(), b"k"];

@@ -1,52 +1,54 @@
-//! One attempt of a request that only reads.
+//! One attempt to run a read-only request, whose values may be cold (on the disk).
 //!
-//! All replies come from the same attempt, so they show one state. After a miss, the later commands run only to find their
-//! cold values, which are then fetched in parallel. A long pipeline is answered in parts: its coordinator sends the rest again.
+//! All replies come from the same attempt, so they show one state. After the first cold value, the later commands run only to find their
+//! own cold values, which are then fetched in parallel. A long pipeline is answered in parts: its coordinator sends the rest again.
 //!
-//! A command that cannot be repeated, needs too much at once, or keeps finding further cold values runs in a job and blocks.
+//! A command runs in a job that blocks on the disk if it cannot be repeated (it consumes a saved state), needs too many values at once, or
+//! keeps finding more cold values.
 
 use base::{Db, Feature, Timestamp};
-use commands::cold_reads::{read_ahead, try_read, with_other_keys};
-use commands::transient::{self, NO_MEMORY, SHORT_OF_MEMORY};
-use commands::watch::Watch;
-use commands::{Command, Meter, ReadContext, Reply, Scripting, cross};
+use engine::cold_reads::{read_ahead, try_read, with_other_keys};
+use engine::transient::{self, NO_MEMORY, SHORT_OF_MEMORY};
+use engine::watch::Watch;
+use engine::{Command, Meter, ReadContext, Reply, Scripting, cross};
 use keyspace::tier::{self, Fetch, Miss};
 use keyspace::{Lookups, ShardState};
 
 use super::cold::{Cold, charged_bytes};
 use crate::apply::{
-    UNLIMITED, charge_read, decode_read, has_worked_enough, read_all, run_uncounted,
+    UNLIMITED, charge_read, decode_read, exceeds_step_limit, read_all, run_uncounted,
 };
 use crate::request::{Commands, Response};
 
 /// The later commands of a pipeline add fetches up to this size.
 const PIPELINE_BYTES: usize = 4 << 20;
-/// No command holds more fetches than this, or half the limit of its reply.
+/// The most bytes of fetches that one command may hold. Half the limit on the memory of its reply applies if that is lower.
 const COMMAND_BYTES: usize = 256 << 20;
-/// After so many rounds of fetches, a pipeline gets the replies that it has.
+/// After this many rounds of fetches, a pipeline is answered with the replies that are complete.
 const PIPELINE_ROUNDS: u8 = 3;
-/// After so many, a command blocks.
+/// After this many rounds of fetches, a command runs in a blocking job.
 const ROUNDS_MAX: u8 = 12;
 
-/// What an attempt has led to.
+/// The outcome of an attempt.
 #[derive(Debug)]
 pub(crate) enum Attempted {
-    /// The replies, and what a consumer of a list or stream needs next.
+    /// The replies, and fetches for the data that a consumer of a list or stream will need next.
     Done(Vec<Reply<'static>>, Vec<Fetch>),
-    /// The replies, of which one is the error for a damaged value.
+    /// The replies, of which one is the error for a value that cannot be read from the disk.
     Damaged(Vec<Reply<'static>>),
-    /// It needs these first.
+    /// The request needs these values from the disk first.
     Cold(Vec<Fetch>),
-    /// It must run in a job that blocks.
+    /// The request must run in a job that blocks on the disk.
     Blocks,
-    /// It takes too long for a turn.
+    /// The request takes too long for a turn.
     Long,
-    /// The node has no spare memory for its cold values.
+    /// The node has no spare memory for the request's cold values.
     NoMemory,
 }
 
 impl Attempted {
-    /// For a request that holds `held_bytes` of values already. Each is decoded into a copy.
+    /// The outcome for a request that needs `fetches`, and already holds `held_bytes` of values. Each value counts twice, because it is
+    /// decoded into a copy.
     fn cold(fetches: Vec<Fetch>, held_bytes: usize, state: &ShardState) -> Attempted {
         match state.has_spare(2 * (held_bytes + charged_bytes(&fetches))) {
             true => Attempted::Cold(fetches),
@@ -57,7 +59,7 @@ impl Attempted {
 
 /// Where an attempt runs.
 pub(crate) enum Runner<'r> {
-    /// In a turn, with its allowance, as for [`read_all`].
+    /// In a shard's turn. Holds the number of bytes that the turn's reads may still examine, as for [`read_all`].
     Turn(&'r mut usize),
     Job(&'r Watch),
 }
@@ -114,28 +116,28 @@ struct Attempt<'a> {
     commands: &'a Commands,
     state: &'a ShardState,
     cold: &'a Cold,
-    /// That of the current command.
+    /// The database of the current command.
     db: Db,
     now: Timestamp,
     random: u64,
     is_job: bool,
     scripting: Scripting<'a>,
     short_bytes: &'a mut usize,
-    /// Up to the first miss.
+    /// The replies to the commands before the first cold value.
     replies: Vec<Reply<'static>>,
     reply_bytes: usize,
     steps: u64,
-    /// The lookups of the thread after the last of those.
+    /// This thread's lookup counters after the last of those replies.
     counted: Lookups,
     misses: Vec<Fetch>,
     miss_bytes: usize,
     ahead: Vec<Fetch>,
-    /// One of the replies is for a client.
+    /// Whether one of the replies is to a client's command, as opposed to an internal one.
     has_served: bool,
-    /// One is that of a script, whose calls would be counted again.
+    /// Whether one of the replies is from a script. Another attempt would rerun that script, and count its calls twice in the statistics.
     has_run_script: bool,
     is_damaged: bool,
-    /// The replies may be returned without the rest.
+    /// Whether the replies so far may be returned without those of the remaining commands.
     may_end: bool,
 }
 
@@ -169,7 +171,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns an outcome that voids the replies so far.
+    /// Runs the commands. Returns an outcome only if it replaces the replies so far.
     fn run_commands(&mut self) -> Option<Attempted> {
         let (commands, state) = (self.commands, self.state);
         let (mut reads, mut args) = (&commands.reads[..], Vec::new());
@@ -178,12 +180,12 @@ impl Attempt<'_> {
             && self.reply_bytes <= Response::LIMIT_BYTES
         {
             let (command, db) = decode_read(&mut reads, &mut args);
-            if has_worked_enough(self.steps, command, state) {
+            if exceeds_step_limit(self.steps, command, state) {
                 break;
             }
             self.db = db;
             let is_script = cross::runs_script(&command.spec);
-            let is_of_client = is_script || commands::by_id(command.id).is_some();
+            let is_of_client = is_script || engine::by_id(command.id).is_some();
             let blocks = self.cold.blocks || !cross::step::may_repeat(command, &args);
             if !self.misses.is_empty() {
                 match !blocks && self.look_ahead(command, &args) {
@@ -208,7 +210,7 @@ impl Attempt<'_> {
                 Err(Miss::Damaged(damage)) => {
                     self.is_damaged = true;
                     let key = command.spec.key_positions(&args).next();
-                    commands::damaged(&damage, key.map(|key| args[key]))
+                    engine::damaged(&damage, key.map(|key| args[key]))
                 }
                 Err(Miss::Cold(_)) if blocks => NO_MEMORY,
                 Err(Miss::Cold(fetches)) => {
@@ -229,13 +231,13 @@ impl Attempt<'_> {
         None
     }
 
-    /// `None` if the turn has no time for it.
+    /// Runs one read. Returns `None` if it exceeds the turn's allowance.
     fn read(&mut self, command: &Command, args: &[&[u8]]) -> Option<Reply<'static>> {
         let (state, meter) = (self.state, Meter::default());
         let context =
             ReadContext::new(self.db, self.now, self.random, &meter).with(&self.scripting);
         charge_read(self.short_bytes, command, args, state, context.db)?;
-        // The estimate is wrong then.
+        // If the cost estimate has hit a cold value, it is not valid.
         (!tier::has_missed(state)).then_some(())?;
         let reply = run_uncounted(command, args, state, context, self.commands.no_touch, true);
         self.reply_bytes += reply.memory_bytes();
@@ -243,7 +245,8 @@ impl Attempt<'_> {
         Some(reply)
     }
 
-    /// `None` if the replies so far should leave first, so that the job ends and the rest need not block.
+    /// Runs a read that blocks on the disk, which only a job may do. Returns `None` if the replies so far should be sent first, so that
+    /// the job ends and the rest of the pipeline need not block.
     fn read_blocking(
         &mut self,
         command: &Command,
@@ -257,7 +260,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Adds the misses of a command after the first one; of a script, those of its declared keys. Returns whether to go on.
+    /// Adds fetches for a command that follows the first cold value. For a script, only its declared keys are fetched. Returns whether to
+    /// continue.
     fn look_ahead(&mut self, command: &Command, args: &[&[u8]]) -> bool {
         let (state, db) = (self.state, self.db);
         let result = tier::try_read(|| {

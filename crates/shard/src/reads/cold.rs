@@ -1,8 +1,9 @@
-//! Reads that wait for the disk, each by itself.
+//! Reads that wait for cold values from the disk. Each request waits independently of the others.
 //!
-//! A request keeps its fetches until it is answered, so a spill cannot undo its progress. The fetches of all requests fit into a
-//! *window*, or are those of one. Other requests queue in order, also while loaded copies outrun the spills. They hold no
-//! fetches there, which would keep the bytes alive that other requests have read.
+//! A request keeps its fetched values until it is answered, so spilling them to the disk again cannot undo its progress. A memory
+//! *window* limits the fetches of all requests together, but a single request may exceed it. Other requests wait in a FIFO queue. They
+//! also wait there while values are loaded faster than they are spilled. Queued requests hold no fetches, because those would keep alive
+//! the bytes that other requests have read.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,31 +14,33 @@ use keyspace::ShardState;
 use keyspace::tier::{self, Fetch};
 
 use crate::effects::Effects;
+use crate::in_flight::refuse;
 use crate::request::{Commands, Refusal, Request};
-use crate::shard::Shard;
 
-/// The memory of a fetch beside its bytes.
+/// The memory overhead of one fetch.
 const FETCH_BYTES: usize = 512;
-/// One queued request goes on after this time without spills: a snapshot or a speculation may hold the copies.
+/// If spills make no progress, one queued request is admitted after this time anyway. A snapshot or a speculative transaction may be
+/// holding the loaded values.
 const SPILL_TIMEOUT: Duration = Duration::from_millis(250);
-/// Parts that were read ahead are kept for this long, and up to half the window.
+/// Parts of lists and streams that were read ahead are kept for this long, and may take up to half the window.
 const AHEAD_TIME: Duration = Duration::from_secs(5);
-/// A request that has met damage waits this long for the leader to step down. That begins with the node's next status, within a second.
+/// A request that has found a damaged (unreadable) value waits this long for the leader to step down, so that another replica can answer
+/// it. The transfer of leadership begins after the node's next status report, which is due within a second.
 const DAMAGE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// A leader that has not done so after this time has no healthy voter to hand over to.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
+/// If a damaged leader has not stepped down after this time, it is assumed to have no healthy voter to transfer its leadership to.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn charged_bytes(fetches: &[Fetch]) -> usize {
     fetches.iter().map(|it| it.size_bytes() + FETCH_BYTES).sum()
 }
 
-/// What a request keeps between its attempts.
+/// The state that a request keeps between its attempts.
 #[derive(Debug, Default)]
 pub(crate) struct Cold {
     pub(super) fetches: Vec<Fetch>,
-    /// See [`Commands::fetching`].
+    /// In a request without commands: the fetches that start once it is answered, of values that later reads are expected to need.
     pub(super) ahead: Vec<Fetch>,
-    /// The number of the first fetches that are known to be done.
+    /// The number of leading `fetches` that are known to be done.
     done: usize,
     pub(super) rounds: u8,
     pub(super) blocks: bool,
@@ -58,8 +61,8 @@ impl Cold {
 }
 
 impl Commands {
-    /// A request without commands for the local replica. It is answered once `needed` has run, or refused if it would have to queue.
-    /// The replica reads `ahead` afterwards.
+    /// A request without commands, which makes the local replica fetch values. It is answered once the `needed` fetches are done, or
+    /// refused if it would have to queue. The replica then starts the fetches in `ahead`.
     pub fn fetching(needed: Vec<Fetch>, ahead: Vec<Fetch>) -> Commands {
         let mut commands = Commands::default();
         commands.allow_stale();
@@ -69,7 +72,7 @@ impl Commands {
     }
 }
 
-/// A part of the window. It follows its request through all queues and jobs.
+/// A request's share of the window. The request holds it through all queues and jobs.
 #[derive(Debug)]
 struct Permit {
     bytes: usize,
@@ -82,7 +85,7 @@ impl Drop for Permit {
     }
 }
 
-/// See the module.
+/// The requests that wait for fetches, or for space in the window.
 #[derive(Debug, Default)]
 pub(crate) struct ColdReads {
     now: Duration,
@@ -91,15 +94,15 @@ pub(crate) struct ColdReads {
     /// The sum of the permits.
     used_bytes: Arc<AtomicUsize>,
     fetching: Vec<Request>,
-    /// Each with the part of the window that it needs.
+    /// The waiting requests, each with the share of the window that it needs.
     queued: VecDeque<(Request, usize)>,
-    /// When the queue last moved.
+    /// When a request last left the queue, or the queue became non-empty.
     moved_at: Duration,
-    /// These two have the times at which they are given up.
+    /// Requests that wait for a failover, with their deadlines. `ahead` has the read-ahead values, with their expiry times.
     damaged: Vec<(Request, Duration)>,
     ahead: VecDeque<(Fetch, Duration)>,
     ahead_bytes: usize,
-    /// When a read first met damage in this term.
+    /// When a read first found a damaged value in this term.
     damaged_at: Option<Duration>,
 }
 
@@ -116,7 +119,7 @@ impl ColdReads {
         self.is_overloaded = tier::is_overloaded(state);
         self.trim_ahead();
         for (request, _) in self.damaged.extract_if(.., |(_, until)| *until <= now) {
-            Shard::refuse(vec![request], Refusal::Busy, effects);
+            refuse(vec![request], Refusal::Busy, effects);
         }
         let is_ready = |it: &mut Request| it.commands.cold.as_mut().is_none_or(|it| it.is_ready());
         let mut due = Vec::from_iter(self.fetching.extract_if(.., is_ready));
@@ -142,7 +145,7 @@ impl ColdReads {
         Permit { bytes, total }
     }
 
-    /// Has a request wait for these fetches.
+    /// Starts these fetches for a request, or queues the request if the window has no space for them.
     pub(crate) fn fetch(
         &mut self,
         mut request: Request,
@@ -153,12 +156,12 @@ impl ColdReads {
         let bytes = cold.held_bytes() + charged_bytes(&fetches);
         let granted = cold.permit.take().map(|it| it.bytes);
         let is_admitted = match granted {
-            // It would lose its progress in the queue.
+            // A request with a permit may use twice the window, because it would lose its progress in the queue.
             Some(granted) => bytes <= granted || self.fits(bytes, 2 * self.window_bytes),
             None => self.is_open() && self.fits(bytes, self.window_bytes),
         };
         if !is_admitted && request.commands.is_empty() {
-            return Shard::refuse(vec![request], Refusal::Busy, effects);
+            return refuse(vec![request], Refusal::Busy, effects);
         }
         if !is_admitted {
             return self.queue(request, bytes, false);
@@ -172,7 +175,7 @@ impl ColdReads {
         self.fetching.push(request);
     }
 
-    /// Has a request block in its next attempt, once there is memory for that.
+    /// Queues a request whose next attempt blocks on the disk. It is admitted once the window has space.
     pub(crate) fn block(&mut self, request: Request) {
         self.queue(request, self.window_bytes / 2, true);
     }
@@ -186,12 +189,12 @@ impl ColdReads {
         self.queued.push_back((request, bytes));
     }
 
-    /// Notes that a read has met damage. Returns whether another replica may still take over.
+    /// Notes that a read has found a damaged value. Returns whether another replica may still take over the leadership.
     pub(crate) fn note_damage(&mut self) -> bool {
-        self.now < *self.damaged_at.get_or_insert(self.now) + HAND_OVER_TIMEOUT
+        self.now < *self.damaged_at.get_or_insert(self.now) + TRANSFER_TIMEOUT
     }
 
-    /// Keeps a request until this leader steps down for its damage, which sends it to the next one.
+    /// Holds a request until this leader steps down because of its damage, which redirects the request to the next leader.
     pub(crate) fn await_failover(&mut self, mut request: Request) {
         request.commands.cold = None;
         self.damaged.push((request, self.now + DAMAGE_TIMEOUT));
@@ -226,7 +229,7 @@ impl ColdReads {
         !self.queued.is_empty()
     }
 
-    /// Whether a request has waited for that long.
+    /// Whether some request has waited for at least `time`.
     pub(crate) fn has_waited(&self, time: Duration) -> bool {
         let requests = self
             .fetching

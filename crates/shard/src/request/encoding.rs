@@ -1,43 +1,42 @@
-//! The form in which the [`Commands`] of a request travel between nodes.
+//! The wire encoding of the [`Commands`] of a forwarded request.
 
-use commands::blocking::may_serve;
-use commands::log::{LogError, decode};
-use commands::{ScriptEvent, pinned};
+use engine::blocking::may_serve;
+use engine::log::{LogError, decode};
+use engine::{ScriptEvent, pinned};
 use thiserror::Error;
 
 use super::{Access, Caller, Commands, Fields, Writes, may_amplify, may_grow, may_wait};
 use crate::Confirmation;
 
-/// In encoded commands, this byte comes before the caller.
+/// The tag that precedes the client's `CLIENT TRACKING` properties: `Caller::tracks` and `Caller::marks_writes`.
 const CALLER: u8 = 3;
-/// In encoded commands, this byte ends the order if a blocking command must not block.
+/// The tag that marks a blocking command as non-blocking. It follows the order bytes.
 const AT_ONCE: u8 = 4;
-/// In encoded commands, this byte follows if they are for a trial.
+/// The tag that marks the commands to run as a trial: on the leader, before they are logged.
 const TRIAL: u8 = 5;
-/// In encoded commands, this byte comes before [`Commands::confirmed`].
+/// The tag that asks all replicas to keep the replies for the forwarding node. It precedes [`Commands::confirmed`]: the request id below
+/// which that node no longer needs any replies.
 const KEPT: u8 = 6;
-/// In encoded commands, this byte comes before a [`Confirmation`].
+/// The tag that precedes a [`Confirmation`], which says how the request gets the proof that a majority is still in the leader's term.
 const CONFIRMATION: u8 = 7;
-/// In the order of encoded commands, this byte stands for a logged command whose request has logged reads and does not touch keys.
+/// The order byte that replaces 1 for the commands in the log, if they include reads (which are logged when a write follows them), and
+/// those must not update the access times of their keys (`Commands::set_no_touch`).
 const LOGGED_NO_TOUCH: u8 = 8;
 
 impl Commands {
-    /// Appends the form in which they travel to the node of the leader: the length of the writes and
-    /// they, the length of the reads and they (lengths of 8 bytes, little-endian), and a byte for each
-    /// command, 0 for a read, 1 for a write, 2 for a read after [`Commands::set_no_touch`], or 8 for a write beside such a read in the log. A logged read counts as a write.
+    /// Appends the encoding for the leader's node:
+    /// 1. the length of the writes (8 bytes, little-endian), and the writes;
+    /// 2. the same for the reads;
+    /// 3. one order byte for each command: 0 for a read, 1 for a write or a logged read. After [`Commands::set_no_touch`], a read is 2,
+    ///    and a logged command is 8 if the request has logged reads.
     ///
-    /// The caller's script observer is notified, because it will miss the calls on that node.
+    /// Then follows each of these that applies:
+    /// - 4, if a blocking command must not block;
+    /// - 5, for a trial;
+    /// - 6, and [`Commands::confirmed`] in 8 bytes;
+    /// - 7, and a [`Confirmation`] other than the default;
+    /// - 3, [`Caller::tracks`] in one byte, and [`Caller::marks_writes`] or 0 in 8 bytes, if either is set.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        if let Some(observer) = &self.caller.scripts {
-            observer.report(ScriptEvent::Forwarded);
-        }
-        self.encode_calls(out);
-    }
-
-    /// The same for format 2. A 4 follows if a blocking command must not block, a 5 for a trial, and a 6 with
-    /// [`Commands::confirmed`] as 8 bytes if there is one. A 7 precedes any [`Confirmation`] but the default. If the caller wants to learn anything, there follow a 3, [`Caller::tracks`] as a byte, and
-    /// [`Caller::marks_writes`] or 0 as 8 bytes.
-    pub fn encode_with_caller(&self, out: &mut Vec<u8>) {
         let caller = &self.caller;
         let observer = caller.scripts.as_ref().filter(|_| caller.tracks);
         if let Some(observer) = observer {
@@ -79,11 +78,10 @@ impl Commands {
         }));
     }
 
-    /// Reads what [`Commands::encode`] wrote. Each command is looked at, since one that cannot be run
-    /// must not reach a log.
+    /// Decodes the output of `Commands::encode`. Each command is validated, because one that cannot run must not reach a log.
     ///
     /// # Errors
-    /// [`CommandsError`].
+    /// [`CommandsError`] if the bytes are malformed.
     pub fn decode(mut bytes: &[u8]) -> Result<Commands, CommandsError> {
         let writes = take_part(&mut bytes)?;
         let reads = take_part(&mut bytes)?;
@@ -142,8 +140,8 @@ impl Commands {
                 amplifies |= may_amplify(command, &args);
                 serves |= may_serve(&command.spec);
                 ends_with_no_op = (command.spec.no_op)(&args).is_some();
-                caller.may_run_scripts |= commands::cross::runs_script(&command.spec)
-                    || command.id == commands::transaction::EXEC.id;
+                caller.may_run_scripts |= engine::cross::runs_script(&command.spec)
+                    || command.id == engine::transaction::EXEC.id;
                 count += 1;
             }
             if count != order.iter().filter(|&&found| found == access).count() {
@@ -174,16 +172,16 @@ impl Commands {
     }
 }
 
-/// Bytes are not the commands of a request.
+/// Why the bytes of a forwarded request could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CommandsError {
-    /// They end too early.
+    /// The bytes end too early.
     #[error("truncated request")]
     Truncated,
-    /// A command cannot be read.
+    /// A command cannot be decoded.
     #[error("a command of the request cannot be read: {0}")]
     Command(#[from] LogError),
-    /// What is said of the order of its commands is not so.
+    /// The order bytes do not match the commands, or the tags after them are malformed.
     #[error("the request misclassifies reads and writes")]
     Order,
 }
@@ -208,7 +206,7 @@ mod tests {
     #[test]
     fn a_forwarded_command_blocks_only_if_it_was_meant_to() {
         let (blpop, args) = (
-            commands::by_name(b"blpop").unwrap(),
+            engine::by_name(b"blpop").unwrap(),
             [&b"blpop"[..], b"queue", b"0"],
         );
         let mut blocking = Commands::default();
@@ -222,7 +220,7 @@ mod tests {
                 commands.keep_replies(waits.then_some(0x0306));
                 commands.confirmation = marks_writes.map_or(Confirmation::Later, Confirmation::Of);
                 let mut bytes = Vec::new();
-                commands.encode_with_caller(&mut bytes);
+                commands.encode(&mut bytes);
                 let decoded = Commands::decode(&bytes).unwrap();
                 assert_eq!(decoded.waits(), waits);
                 assert_eq!(decoded.confirmed, commands.confirmed);

@@ -1,4 +1,6 @@
 //! Messages from and to the other replicas.
+//!
+//! Piccolo's own information travels in fields that Raft ignores in that type of message. [`Shard::annotate`] writes them.
 
 use std::time::Duration;
 
@@ -6,95 +8,94 @@ use base::{NodeId, ReplicaId};
 use raft::eraftpb::{Message, MessageType};
 
 use super::Shard;
-use super::caretaker::Caretaker;
+use crate::caretaker::Caretaker;
 use crate::effects::Effects;
+use crate::lost_tail;
 use crate::message::{self, MessageError};
 use crate::pacing::GRACE_MAX;
 
-/// What Raft calls a campaign that the leader has asked for.
+/// The context that raft-rs gives the vote requests of a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// More replicas than a shard ever has; of others the node is not remembered.
-const ROUTES_LIMIT: usize = 1024;
-
-/// The most batches of messages that wait for a hung disk. A further one replaces the last, which a network may drop too.
-const HELD_LIMIT: usize = 1024;
-
 impl Shard {
-    /// Takes a message that another replica of the shard, on that node, had in [`Effects::messages`].
+    /// Processes a message that the replica on node `from` has put in its [`Effects::messages`].
     ///
     /// # Errors
-    /// [`MessageError`]: it was dropped.
+    /// [`MessageError`] if the message is malformed or for another replica. It is dropped.
     pub fn step(
         &mut self,
         now: Duration,
         from: NodeId,
         message: &[u8],
     ) -> Result<(), MessageError> {
-        self.now = now;
+        self.raft.set_now(now);
         let (mut message, offer) = message::decode(message)?;
-        if message.to != self.config.replica.0 {
+        if message.to != self.raft.replica().0 {
             return Err(MessageError::NotHere(message.to));
         }
-        if self.routes.len() < ROUTES_LIMIT || self.routes.contains_key(&message.from) {
-            self.routes.insert(message.from, from);
-        }
-        if self.intercept_in_recovery(&message)
-            || self.intercept_if_frozen(&mut message)
-            || self.intercept(&message, offer.as_ref())
+        self.raft.note_route(message.from, from);
+        // While a received snapshot is being loaded, the log must not change. Appends and snapshots must then be dropped before `tail`
+        // compares them with the log, to find committed entries that the leader has lost.
+        if self.lost_voters.intercept(&mut self.raft, &message)
+            || self.snapshots.intercept_if_frozen(&self.raft, &mut message)
+            || self
+                .tail
+                .intercept(&mut self.raft, &mut self.election, &message, offer.as_ref())
         {
             return Ok(());
         }
         match message.get_msg_type() {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote
-                if !self.replicates() && message.context != TRANSFER =>
+                if !self.raft.replicates() && message.context != TRANSFER =>
             {
                 if !self.election.may_vote(now) {
                     return Ok(());
                 }
-                self.note_candidate(&message);
-                // Raft counts ticks to the same end, and has had none.
-                self.raft.raft.election_elapsed = self.config.election_ticks();
+                if !self.tail.is_forked() {
+                    self.caretaker.note_candidate(&self.raft, &message);
+                }
+                // Raft has its own version of the `may_vote` check, which counts ticks. A follower is never ticked, so make that check
+                // pass.
+                self.raft.raft.election_elapsed = self.raft.config().election_ticks();
             }
             MessageType::MsgRequestVoteResponse if message.term == self.term() => {
                 let voters = self.membership().voters();
-                let rank = voters.filter(|it| it.replica < self.config.replica).count();
+                let rank = voters.filter(|it| it.replica < self.raft.replica()).count();
                 self.election.vote_answered(now, rank);
             }
-            MessageType::MsgAppend => {
-                let is_marked = std::mem::take(&mut message.commit_term) != 0;
-                if !(self.takes_entries || is_marked && self.takes_marked_entries) {
-                    // They would wait in memory. The leader has them, and hears where the log here ends.
-                    message.entries.clear();
-                }
-            }
+            MessageType::MsgAppend => self.disks.admit(&mut message),
             MessageType::MsgSnapshot => {
                 let offer = offer.ok_or(MessageError::Truncated)?;
-                self.take_offer(from, &mut message, &offer);
+                self.snapshots
+                    .take_offer(&self.raft, from, &mut message, &offer);
             }
-            // The leader will give up, or ask again.
+            // This replica cannot campaign now, so it ignores the leadership transfer. The leader then aborts the transfer, or repeats the
+            // message.
             MessageType::MsgTimeoutNow if !self.may_campaign() => return Ok(()),
             MessageType::MsgHeartbeatResponse => {
-                let told = Duration::from_millis(std::mem::take(&mut message.reject_hint));
-                if !told.is_zero() && self.membership().get(ReplicaId(message.from)).is_some() {
-                    self.elections.insert(message.from, told);
-                }
+                let timeout = Duration::from_millis(std::mem::take(&mut message.reject_hint));
+                self.peers
+                    .note_election_timeout(&self.raft, message.from, timeout);
             }
             _ => {}
         }
-        let (kind, term, sender) = (message.get_msg_type(), message.term, message.from);
-        let answers = matches!(
-            kind,
-            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
-        );
-        // Raft makes nothing of this field in an answer.
-        let lowest_priority = answers.then(|| std::mem::take(&mut message.commit_term));
-        // Nor of this one, but in a rejection; who rejects is not spared either.
-        let is_watched = message.reject || message.log_term != 0;
-        let grace =
-            (kind == MessageType::MsgHeartbeat).then(|| Duration::from_millis(message.reject_hint));
-        let promise = Duration::from_millis(message.index);
-        let last_sent = match kind {
+        match message.get_msg_type() {
+            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot => {
+                self.step_from_leader(message);
+            }
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse => {
+                self.step_from_follower(message);
+            }
+            // Raft refuses responses from replicas that are not members. Such messages are dropped.
+            _ => drop(self.raft.step(message)),
+        }
+        Ok(())
+    }
+
+    fn step_from_leader(&mut self, message: Message) {
+        let (now, term, sender) = (self.raft.now(), message.term, message.from);
+        let (grace, promise) = (message.reject_hint, message.index);
+        let last_sent = match message.get_msg_type() {
             MessageType::MsgAppend => Some(
                 message
                     .entries
@@ -104,54 +105,65 @@ impl Shard {
             MessageType::MsgSnapshot => Some(message.get_snapshot().get_metadata().index),
             _ => None,
         };
-        // Raft refuses what comes from one that is no member; such is dropped.
         drop(self.raft.step(message));
-        if let Some(last_sent) = last_sent.filter(|_| term == self.term()) {
-            self.limit_acknowledgement(last_sent);
+        if term != self.term() {
+            return;
         }
-        let from_leader = matches!(
-            kind,
-            MessageType::MsgAppend | MessageType::MsgHeartbeat | MessageType::MsgSnapshot
-        );
-        if from_leader && self.term() == term && self.raft.raft.leader_id == sender {
-            if let Some(grace) = grace {
-                self.election.grant_grace(now + grace.min(GRACE_MAX));
-                self.election.promise(now, promise);
+        if let Some(last_sent) = last_sent {
+            lost_tail::limit_acknowledgement(&mut self.raft, last_sent);
+        }
+        if self.raft.raft.leader_id == sender {
+            let is_heartbeat = last_sent.is_none();
+            if is_heartbeat {
+                self.election
+                    .grant_grace(now + Duration::from_millis(grace).min(GRACE_MAX));
+                self.election.promise(now, Duration::from_millis(promise));
             }
-            self.election.heard(now);
-            if self.is_quarantined {
+            self.election.note_leader_message(now);
+            if self.raft.is_quarantined() {
                 self.caretaker = Caretaker::default();
             }
         }
-        if let Some(lowest_priority) = lowest_priority
-            && self.replicates()
+    }
+
+    fn step_from_follower(&mut self, mut message: Message) {
+        let (kind, sender) = (message.get_msg_type(), message.from);
+        let lowest_priority = std::mem::take(&mut message.commit_term);
+        // A nonzero `log_term` asks the leader not to delay appends. A rejection cannot carry that flag, because Raft uses the field there.
+        // So a rejection always counts as such a request.
+        let is_watched = message.reject || message.log_term != 0;
+        drop(self.raft.step(message));
+        if self.raft.replicates()
             && let Some(progress) = self.raft.raft.prs().get(sender)
         {
-            self.thrift.heard(sender, progress.matched, is_watched);
-            self.answered.insert(sender, now);
-            self.disks.heard(sender, lowest_priority);
+            self.outbox
+                .batching_mut()
+                .note_response(sender, progress.matched, is_watched);
+            self.peers.note_answer(sender, self.raft.now());
+            self.disks.note_report(sender, lowest_priority);
             self.promote_on_answer(sender);
             match kind {
-                MessageType::MsgHeartbeatResponse => self.check_for_lost_appends(sender),
-                _ => self.reopen_window(sender),
+                MessageType::MsgHeartbeatResponse => {
+                    self.flow.check_for_lost_appends(&mut self.raft, sender);
+                }
+                _ => self.flow.reopen_window(&mut self.raft, sender),
             }
         }
-        Ok(())
     }
 
-    /// Warns the followers if an entry of this size may delay heartbeats. If it returns true, propose the entry only once
-    /// [`Shard::is_announcing`] is false.
+    /// If an entry of this size may delay heartbeats, announces a grace period in which the followers do not campaign. If this returns
+    /// true, propose the entry only once [`Shard::is_announcing`] is false.
     pub fn announce(&mut self, bytes: usize) -> bool {
-        let announces =
-            self.membership().members().len() > 1 && self.pacing.begin_grace(self.now, bytes);
-        if announces {
-            self.raft.ping();
-        }
-        announces
+        self.outbox.announce(&mut self.raft, bytes)
     }
 
-    /// A node is running, but a long step delays its messages. That counts against neither its leadership, if it `leads`, nor this
-    /// replica's quorum. Leases are not extended.
+    /// Whether the announcement of a grace period may not have been sent yet.
+    pub fn is_announcing(&self) -> bool {
+        self.outbox.is_announcing()
+    }
+
+    /// Reports that `node` is running, although a long operation delays its messages. If this replica leads, that node counts as responsive
+    /// in the quorum check. If that node `leads`, this replica's election timer restarts. Leases are not extended.
     pub fn excuse(&mut self, now: Duration, node: NodeId, leads: bool) {
         if self.is_leader() {
             let voter = self
@@ -163,102 +175,86 @@ impl Shard {
                 progress.recent_active = true;
             }
         } else if leads && self.leader().is_some_and(|it| it.node == node) {
-            self.election.heard(now);
+            self.election.note_leader_message(now);
         }
     }
 
-    /// Whether such a warning may still be waiting to be sent.
-    pub fn is_announcing(&self) -> bool {
-        self.pacing.is_announcing()
+    /// The time until which appends may be held back for batching. Call [`Shard::release`] then.
+    pub fn holds_back_until(&self) -> Option<Duration> {
+        self.outbox.batching().holds_until()
     }
 
-    /// Whether the log has room for what a leader sends, and whether it has if the leader marks that as needing the reserve.
-    pub fn take_entries(&mut self, takes_entries: bool, takes_marked_entries: bool) {
-        self.takes_entries = takes_entries;
-        self.takes_marked_entries = takes_marked_entries;
+    /// Sets the time, so that the next [`Shard::advance`] sends the held appends that are due.
+    pub fn release(&mut self, now: Duration) {
+        self.raft.set_now(now);
     }
 
-    /// Keeps messages until what was handed out so far is durable.
-    pub(super) fn hold(&mut self, messages: Vec<Message>) {
-        if messages.is_empty() {
-            return;
-        }
-        if self.persisted == self.handed_out {
-            self.outgoing.extend(messages);
-            return;
-        }
-        // That a heartbeat came promises nothing that a crash could take back.
-        let (now, later): (Vec<_>, Vec<_>) = messages
-            .into_iter()
-            .partition(|message| message.get_msg_type() == MessageType::MsgHeartbeatResponse);
-        self.outgoing.extend(now);
-        if !later.is_empty() {
-            self.held.truncate(HELD_LIMIT - 1);
-            self.held.push_back((self.handed_out, later));
-        }
+    /// Stops batching appends for a moment, because a client waits for the followers, as in `WAIT`.
+    pub fn hurry(&mut self, now: Duration) {
+        self.outbox.batching_mut().hurry(now);
     }
 
-    /// Hands out what may leave.
+    /// Encodes the messages that are due into [`Effects::messages`].
     pub(super) fn send(&mut self, effects: &mut Effects) {
-        let mut outgoing = std::mem::take(&mut self.outgoing);
-        self.hold_back(&mut outgoing);
-        self.pacing.pace(&mut outgoing);
+        let mut outgoing = self.outbox.take_due(&self.raft);
         for message in &mut outgoing {
             self.annotate(message);
-            self.limit_commit(message);
-            match message.get_msg_type() {
-                MessageType::MsgHeartbeatResponse => {
-                    message.reject_hint = self.config.election.as_millis() as u64;
-                }
-                MessageType::MsgHeartbeat => {
-                    // Raft ignores these fields here, and so do nodes of format 1.
-                    message.reject_hint = self.pacing.grace(self.now).as_millis() as u64;
-                    message.index = self.reads.promise.as_micros().div_ceil(1000) as u64;
-                    continue;
-                }
-                MessageType::MsgAppend => {
-                    message.commit_term = u64::from(self.needs_reserve());
-                    continue;
-                }
-                MessageType::MsgAppendResponse => {}
-                _ => continue,
-            }
-            message.commit_term = self.reported_priority() as u64;
-            if !message.reject {
-                message.log_term = u64::from(self.thrift.is_watched);
-            }
         }
         for (at, message) in outgoing.iter().enumerate() {
             let kind = message.get_msg_type();
-            // A round of reads sends heartbeats again that the tick has just sent.
+            // The round of heartbeats that confirms the leader for reads repeats those that the tick has just queued. The last ones are
+            // enough.
             let is_repeated = |later: &Message| {
                 later.get_msg_type() == kind && later.to == message.to && later.term == message.term
             };
             if kind == MessageType::MsgHeartbeat && outgoing[at + 1..].iter().any(is_repeated) {
                 continue;
             }
-            let node = self.node_of(message.to);
-            let Some(node) = node.filter(|_| !self.is_lost(ReplicaId(message.to))) else {
+            let node = self.raft.node_of(message.to);
+            let Some(node) = node.filter(|_| !self.lost_voters.contains(ReplicaId(message.to)))
+            else {
                 continue;
             };
             let mut bytes = Vec::new();
             let tail = if kind == MessageType::MsgSnapshot {
-                let Some(offer) = self.offer_for(message) else {
+                let offer = self.snapshots.offer_for(&self.raft, message);
+                let Some(offer) = offer.filter(|it| it.index >= self.damage.reinstated_at()) else {
                     continue;
                 };
-                message::encode(message, Some(&offer), &mut bytes)
+                message::encode(message, Some(offer), &mut bytes)
             } else {
                 message::encode(message, None, &mut bytes)
             };
             effects.messages.push((node, bytes, tail));
         }
-        outgoing.clear();
-        self.outgoing = outgoing;
+        self.outbox.recycle(outgoing);
     }
 
-    fn node_of(&self, replica: u64) -> Option<NodeId> {
-        let member = self.membership().get(ReplicaId(replica));
-        let member = member.map(|member| member.node);
-        member.or_else(|| self.routes.get(&replica).copied())
+    /// Adds Piccolo's own information to an outgoing message.
+    fn annotate(&mut self, message: &mut Message) {
+        self.tail.annotate(&self.raft, message);
+        if self.is_leader() {
+            self.follower_reads
+                .limit_commit(message, self.applier.index());
+        }
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeat => {
+                message.reject_hint = self.outbox.grace(self.raft.now()).as_millis() as u64;
+                message.index = self.reads.rounds().promise().as_micros().div_ceil(1000) as u64;
+            }
+            MessageType::MsgAppend => {
+                message.commit_term = u64::from(self.disks.needs_reserve(&self.raft, &self.peers));
+            }
+            kind @ (MessageType::MsgHeartbeatResponse | MessageType::MsgAppendResponse) => {
+                if kind == MessageType::MsgHeartbeatResponse {
+                    message.reject_hint = self.raft.config().election.as_millis() as u64;
+                }
+                message.commit_term = self.disks.reported_priority() as u64;
+                if !message.reject {
+                    message.log_term = u64::from(self.outbox.batching().is_watched());
+                }
+            }
+            _ => {}
+        }
     }
 }

@@ -1,60 +1,55 @@
-//! Makes log entries of requests and changes.
+//! The leader's proposals (batches of commands, changes of the cluster map, consistency checks, membership changes), and leadership
+//! transfers.
 
-use base::{Feature, Format, Moment};
-use bytes::Bytes;
-use commands::log::BatchHeader;
-use keyspace::Budget;
-use meta::Change;
+use base::{Feature, Format, Moment, NodeId, ReplicaId};
+use cluster_map::{Change, SlowNodes};
+use engine::log::BatchHeader;
+use keyspace::{Budget, ShardState};
 
 use super::Shard;
 use crate::check::CheckRequest;
+use crate::disks::Priority;
 use crate::effects::Effects;
+use crate::entry::{self, MemberChange, batch};
 use crate::in_flight::Waiting;
 use crate::origins::{Origin, Origins};
+use crate::peers::{ChangeRefused, Progress};
+use crate::raft_node::RaftNode;
 use crate::request::{Commands, Request, Ticket};
-use crate::{Priority, entry};
-
-/// See [`share_writes`]. The buffers of smaller requests are reused.
-pub(super) const SHARED_BYTES: usize = 1 << 20;
 
 impl Shard {
-    /// On a former leader, [finds the pops](crate::Commands::find_pops) among the requests that wait for their outcome.
-    pub fn find_pops(&mut self, state: &keyspace::ShardState) {
-        if !self.is_leader() {
-            let stored = |name: &[u8]| commands::pops::stored_pops(state, name);
-            (self.in_flight.requests_mut()).for_each(|it| it.commands.find_pops(stored));
-        }
-    }
-
-    /// All nodes support `format`, so entries are proposed in it from now on.
+    /// Proposes entries in `format` from now on. All nodes must support it.
     pub fn raise_format(&mut self, format: Format) {
-        self.format = self.format.max(format);
+        self.raft.raise_format(format);
     }
 
-    /// No clock of some majority is ahead of both this node's and this one, given in ms at zero of the monotonic clock.
+    /// Sets the *majority clock*, against which the log's time is checked. The later of that clock and this node's own wall clock is an
+    /// upper bound on the clocks of some majority of the nodes. `base_ms` is the majority clock's time when the monotonic clock reads zero.
     pub fn set_majority_clock(&mut self, base_ms: i64) {
-        if self.format.has(Feature::TimeCorrections) {
-            self.time.majority = base_ms;
+        if self.raft.format().has(Feature::TimeCorrections) {
+            self.time.set_majority_clock(base_ms);
         }
     }
 
     pub(super) fn header(&self, now: Moment, seed: u64, budget: Budget) -> BatchHeader {
         let (stamp, corrects_time) = self.time.next(now);
+        let in_flight = self.last_index().saturating_sub(self.applied());
         BatchHeader {
-            format: self.format,
+            format: self.raft.format(),
             stamp,
             corrects_time,
             seed,
             budget,
-            slice_steps: self.slice_steps,
+            slice_steps: self.trials.slice_steps(),
+            in_flight: in_flight.try_into().unwrap_or(u16::MAX),
         }
     }
 
-    /// Puts the requests into one entry, stamped with the time of the log (`log_time.rs`).
-    /// `seed` is what the entry's commands draw their chance from, `origin` tells which node forwarded a request. No
-    /// requests make an entry that only sweeps.
+    /// Proposes the requests as one entry, stamped with the log's time. With no requests, the entry only sweeps
+    /// expired keys.
     ///
-    /// Where they cannot be taken, each gets its refusal in `effects`.
+    /// `seed` seeds the RNG of the entry's commands. `origin` names the node that forwarded a request. If the entry cannot be proposed,
+    /// each request gets a refusal in `effects`.
     pub fn propose(
         &mut self,
         now: Moment,
@@ -95,18 +90,26 @@ impl Shard {
         effects: &mut Effects,
     ) {
         let overlap = requests.len() > 1 || !self.in_flight.is_empty();
-        if self.membership().members().len() > 1 && self.thrift.note_entry(now.monotonic, overlap) {
-            self.now = now.monotonic;
+        if self.membership().members().len() > 1
+            && self
+                .outbox
+                .batching_mut()
+                .note_entry(now.monotonic, overlap)
+        {
+            self.raft.set_now(now.monotonic);
         }
         let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
         let writes = requests.iter().map(|request| &request.commands.writes[..]);
         let data = batch(&origins, self.header(now, seed, budget), writes);
-        if self.propose_data(data, Waiting::Requests(requests), effects) {
+        if self
+            .in_flight
+            .propose(&mut self.raft, data, Waiting::Requests(requests), effects)
+        {
             self.time.advance(now);
         }
     }
 
-    /// Puts writes into an entry of their own, for which nobody waits.
+    /// Proposes writes for which no client waits, as an entry of their own.
     pub fn propose_own(
         &mut self,
         now: Moment,
@@ -119,98 +122,181 @@ impl Shard {
             self.header(now, seed, Budget::UNLIMITED),
             [&commands.writes[..]].into_iter(),
         );
-        if self.propose_data(data, Waiting::Requests(Vec::new()), effects) {
+        if self
+            .in_flight
+            .propose(&mut self.raft, data, Waiting::Requests(Vec::new()), effects)
+        {
             self.time.advance(now);
         }
     }
 
     /// Proposes a change to the map, in shard 0. Its outcome comes in [`Effects::changes`].
     pub fn propose_change(&mut self, ticket: Ticket, change: &Change, effects: &mut Effects) {
-        self.propose_data(
+        self.in_flight.propose(
+            &mut self.raft,
             entry::meta_payload(change),
             Waiting::Change(ticket),
             effects,
         );
     }
 
-    /// Asks for a consistency check; ignored unless this replica leads and all nodes support checks.
+    /// On a former leader, [marks the requests that may pop](crate::Commands::find_pops) among those in flight. They wait longer for their
+    /// outcome, because their replies would be the only copy of the popped data.
+    pub fn find_pops(&mut self, state: &ShardState) {
+        if !self.is_leader() {
+            let stored = |name: &[u8]| engine::pops::stored_pops(state, name);
+            (self.in_flight.requests_mut()).for_each(|it| it.commands.find_pops(stored));
+        }
+    }
+
+    /// The bytes of the requests that were proposed here and are not applied yet.
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight.bytes()
+    }
+
+    /// Whether a request that this leader has already answered as uncertain may still take effect, because its entry is not applied yet.
+    pub fn has_uncertain_entries(&self) -> bool {
+        (self.in_flight).has_timed_out(self.term(), self.applied())
+    }
+
+    /// Whether an entry that was proposed here waits for other replicas.
+    pub fn awaits_others(&self) -> bool {
+        !self.in_flight.is_empty() && !self.raft.is_sole_voter()
+    }
+
+    /// Whether an entry should be proposed only to sweep expired keys.
+    pub fn wants_sweep(&self, keyspace: &ShardState, now: Moment) -> bool {
+        self.is_leader()
+            && self.in_flight.is_empty()
+            && (keyspace.can_sweep(self.time.next(now).0) || self.wants_correction(keyspace, now))
+    }
+
+    /// Whether an entry should be proposed only to [set the shard's time back](ShardState::correct_time), because it is far ahead of the
+    /// clocks of most nodes.
+    pub fn wants_correction(&self, keyspace: &ShardState, now: Moment) -> bool {
+        self.time.can_correct(keyspace, now)
+    }
+
+    /// Asks for a consistency check, which compares digests of the replicas' states; ignored unless this replica leads and all nodes
+    /// support checks.
     pub fn request_check(&mut self, request: CheckRequest) {
-        let is_newest = self
-            .check
-            .requested
-            .is_none_or(|other| other.after <= request.after);
-        if is_newest && self.is_leader() && self.format.has(Feature::ConsistencyChecks) {
-            self.check.requested = Some(request);
+        if self.is_leader() && self.raft.format().has(Feature::ConsistencyChecks) {
+            self.applier.check_mut().request(request);
         }
     }
 
     /// Proposes the next entry of a consistency check, if one is requested or in progress. Called once per tick.
     pub fn propose_check(&mut self) {
-        let is_ready = self.is_leader()
-            && self.applied_term == self.term()
-            && self.check.proposed <= (self.applied_term, self.applied);
-        if is_ready
-            && self.others_take(Priority::Data)
-            && let Some(next) = self.check.next_entry(self.format)
-        {
-            let mut data = vec![entry::CHECK];
-            next.encode(&mut data);
-            if self.raft.propose(Vec::new(), data).is_ok() {
-                self.check.proposed = (self.term(), self.last_index());
-            }
+        let applied = (self.applied_term(), self.applied());
+        if self.is_leader() && applied.0 == self.term() && self.others_take(Priority::Data) {
+            self.applier
+                .check_mut()
+                .propose_next(&mut self.raft, applied);
         }
     }
 
-    pub(super) fn propose_data(
+    /// Whether a membership change is in progress, or could be forgotten in a crash.
+    pub fn change_pending(&self) -> bool {
+        self.applied_term() != self.term()
+            || self.raft.raft.has_pending_conf()
+            || self.durability.may_forget_members()
+    }
+
+    /// The number of voters; 0 while a change is pending.
+    pub fn settled_voters(&self) -> usize {
+        match self.change_pending() {
+            true => 0,
+            false => self.membership().voters().count(),
+        }
+    }
+
+    /// Proposes a membership change. A change that is already done succeeds without an entry, so the call can be repeated.
+    ///
+    /// A sole voter proposes a promotion only when the learner next answers.
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] with the reason. No entry was proposed.
+    pub fn change_members(&mut self, change: MemberChange) -> Result<(), ChangeRefused> {
+        self.propose_members(change, false)
+    }
+
+    fn propose_members(
         &mut self,
-        data: Vec<u8>,
-        mut waiting: Waiting,
-        effects: &mut Effects,
-    ) -> bool {
-        let size = data.len();
-        // A leader drops proposals while it hands over; nothing is appended then.
-        if !self.is_leader() || self.raft.propose(Vec::new(), data).is_err() {
-            waiting.refuse(self.not_leader(), effects);
-            return false;
+        change: MemberChange,
+        is_on_answer: bool,
+    ) -> Result<(), ChangeRefused> {
+        if !self.is_leader() {
+            return Err(ChangeRefused::NotLeader);
         }
-        if let Waiting::Requests(requests) = &mut waiting
-            && let Some(entry) = self.raft.raft.raft_log.unstable_entries().last()
-        {
-            share_writes(requests, &entry.data);
+        if self.change_pending() || self.lost_voters.is_recovering() {
+            return Err(ChangeRefused::InProgress);
         }
-        let (index, term) = (self.last_index(), self.term());
-        self.in_flight.push(index, term, size, waiting);
-        true
+        let applied = self.applied();
+        let rejects =
+            |raft: &RaftNode, learner| self.damage.rejects_learner(raft, applied, learner);
+        self.peers
+            .propose_change(&mut self.raft, change, is_on_answer, rejects)
     }
-}
 
-/// Has a request that takes most of its entry, whose payload is `data`, give up its own copy of its writes. A smaller one
-/// would keep much more memory alive than it frees.
-pub(super) fn share_writes(requests: &mut [Request], data: &Bytes) {
-    if data.len() < SHARED_BYTES {
-        return;
-    }
-    let mut end = data.len();
-    for request in requests.iter_mut().rev() {
-        let writes = &mut request.commands.writes;
-        let start = end - writes.len();
-        if writes.len() > data.len() / 2 {
-            writes.share(data.slice(start..end));
+    /// Proposes the promotion of `sender`, if that was waiting for its response.
+    pub(super) fn promote_on_answer(&mut self, sender: u64) {
+        let replica = ReplicaId(sender);
+        if self.peers.take_promotion(replica, self.raft.now()) {
+            // After a refusal, the driver requests the promotion again.
+            let _refused = self.propose_members(MemberChange::Promote { replica }, true);
         }
-        end = start;
     }
-}
 
-/// The payload of a batch.
-pub(super) fn batch<'w>(
-    origins: &[u8],
-    header: BatchHeader,
-    writes: impl Iterator<Item = &'w [u8]> + Clone,
-) -> Vec<u8> {
-    let size: usize = writes.clone().map(<[u8]>::len).sum();
-    let mut data = Vec::with_capacity(origins.len() + BatchHeader::MAX_BYTES + size);
-    data.extend_from_slice(origins);
-    header.encode(&mut data);
-    writes.for_each(|writes| data.extend_from_slice(writes));
-    data
+    /// Transfers the leadership to another voter. Proposals are refused until it has taken over, or until [`Shard::keep_leading`].
+    ///
+    /// # Errors
+    /// [`ChangeRefused`] with the reason. No transfer has begun.
+    pub fn transfer(&mut self, to: ReplicaId) -> Result<(), ChangeRefused> {
+        self.peers.transfer(&mut self.raft, to)
+    }
+
+    /// Aborts a leadership transfer, so that proposals are accepted again. The target may still be elected, if the request reaches it late.
+    pub fn keep_leading(&mut self) {
+        self.raft.raft.abort_leader_transfer();
+    }
+
+    /// Whether this replica has begun a [transfer](Shard::transfer) in that term.
+    pub fn has_transferred_in(&self, term: u64) -> bool {
+        self.raft.has_transferred_in(term)
+    }
+
+    /// Stops leading without a successor. The others elect one after their timeout.
+    pub fn step_down(&mut self) {
+        self.raft.step_down();
+    }
+
+    /// The replication progress of all members. It is empty unless this replica leads.
+    pub fn progress(&self) -> Vec<Progress> {
+        self.peers.progress(&self.raft)
+    }
+
+    /// Replaces the list of slow nodes, and of those that should not lead for other reasons.
+    pub fn set_slow_nodes(&mut self, slow: SlowNodes, unfit: Vec<NodeId>) {
+        self.peers.set_slow_nodes(slow, unfit);
+    }
+
+    /// How [slow](cluster_map::slowness_rank) a member's node is: 0 if it is not, 1 if it is slow, and 2 if clients should avoid it too.
+    pub fn slowness_rank(&self, replica: ReplicaId) -> u8 {
+        self.peers.slowness_rank(&self.raft, replica)
+    }
+
+    /// A sort key that is greater for a member that is better suited to take over the leadership.
+    pub fn fitness(&self, replica: ReplicaId) -> impl Ord + use<> {
+        self.peers.fitness(&self.raft, replica)
+    }
+
+    /// Whether that member's node is marked as sick: so slow that clients should avoid it too.
+    pub fn is_sick(&self, replica: u64) -> bool {
+        self.peers.is_sick(&self.raft, replica)
+    }
+
+    /// Whether this replica leads, although a majority of faster replicas responds to it.
+    pub fn is_too_slow_to_lead(&self) -> bool {
+        self.peers.is_too_slow_to_lead(&self.raft)
+    }
 }

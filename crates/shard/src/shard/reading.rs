@@ -1,39 +1,172 @@
-//! Reads that a leader answers.
+//! Reads, and the proofs that a leader's state is current, which a linearizable read needs. See ADR 59.
+//!
+//! The state is current for a read if a majority of the voters was still in the leader's term after the read arrived: no other leader
+//! can have been elected before then. There are three ways to learn that, and only the last one trusts a clock.
+//!
+//! - The voters [report their terms](TermReport), in answer to a call or together with a forwarded read.
+//! - A majority answers a [round of heartbeats](crate::reads).
+//! - The leader holds a lease.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Moment, Timestamp};
-use commands::Reply;
-use commands::cross::Outcome;
-use keyspace::ShardState;
+use base::{Moment, NodeId, Timestamp};
+use engine::Reply;
+use keyspace::{LogPosition, ShardState};
+use raft::ReadState;
 
-use super::{Shard, is_sole_voter};
+use super::Shard;
 use crate::Confirmation;
-use crate::apply::{effort, hang_on_clock, read_all};
 use crate::effects::Effects;
-use crate::job::{LongReads, LongReadsDone};
-use crate::reads::{Attempted, Runner, attempt};
-use crate::request::{Commands, Refusal, Request, Response};
+use crate::job::LongReads;
+use crate::reads::ReadTurn;
+use crate::request::{Commands, Refusal, Request};
 
-/// How long a leader holds a wait for locks before it reports that the wait is not over.
-const PARKED: Duration = Duration::from_millis(500);
+/// A replica's term and role as of its last turn. Reports of the leader's term from a majority of the voters confirm a read.
+///
+/// The driver must publish the report before it sends the messages of that turn. Otherwise it could report a term after the replica has
+/// voted in the next one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TermReport {
+    /// The replica's Raft term; 0 without a replica.
+    pub term: u64,
+    /// Whether the replica leads, and has applied every entry that any client has seen up to this term.
+    pub leads: bool,
+    /// The nodes of the voters.
+    pub voters: Arc<[NodeId]>,
+}
 
 impl Shard {
-    /// Takes requests that only read. [`Shard::answer_reads`] answers them as soon as it may.
-    pub fn read(&mut self, mut requests: Vec<Request>, effects: &mut Effects) {
-        if self.is_leader() {
-            self.reads.fresh.append(&mut requests);
-        } else {
-            Self::refuse(requests, self.not_leader(), effects);
+    /// Writes this replica's term, role and voters into `report`. It allocates only if the voters have changed.
+    pub fn report_term(&self, report: &mut TermReport) {
+        (report.term, report.leads) = (self.term(), self.shows_all() && self.has_stable_voters());
+        let voters = || self.membership().voters().map(|voter| voter.node);
+        if !voters().eq(report.voters.iter().copied()) {
+            report.voters = voters().collect();
         }
     }
 
-    /// Lets a read do without a round of heartbeats, if a [later request](Confirmation::Later) can confirm it. Returns whether it does.
+    /// Whether this replica leads, and has applied every entry that any client has seen up to its term.
+    pub fn shows_all(&self) -> bool {
+        self.is_leader() && self.applied_term() == self.term() && !self.lags_followers()
+    }
+
+    fn has_stable_voters(&self) -> bool {
+        !self.raft.raft.has_pending_conf() && !self.lost_voters.is_recovering()
+    }
+
+    /// Whether a follower may have applied more than this leader.
+    fn lags_followers(&self) -> bool {
+        self.follower_reads.may_be_ahead_of(self.applied())
+    }
+
+    fn visible_index(&self) -> u64 {
+        self.follower_reads.visible_index(self.applied())
+    }
+
+    /// The position up to which this replica may serve follower reads. A learner serves none. Its leader may be a sole voter, which serves
+    /// reads even while it has not applied the commit index that it has sent. Such a read could show an older state than the learner had
+    /// shown.
+    pub(super) fn readable_position(&self) -> Option<LogPosition> {
+        let (term, index) = (self.applied_term(), self.applied());
+        (term > 0 && self.raft.is_voter() && !self.is_applying())
+            .then_some(LogPosition { term, index })
+    }
+
+    /// Whether a read is confirmed, given that `node` forwarded it while its replica was in `term`. With at most three voters, that voter
+    /// and this leader form a majority.
+    pub fn is_confirmed_by(&self, node: NodeId, term: u64) -> bool {
+        let members = self.membership();
+        term == self.term()
+            && self.applied_term() == term
+            && self.has_stable_voters()
+            && members.voter_count() <= 3
+            && node != self.raft.config().node
+            && members.voters().any(|voter| voter.node == node)
+    }
+
+    /// The end of the lease: reads are linearizable while the monotonic clock is before this time. Check it again after they have run.
+    ///
+    /// It is [`Duration::MAX`] for a sole voter. Otherwise it is zero unless [`Config::lease`](crate::Config::lease) is set.
+    pub fn lease_until(&self) -> Duration {
+        match self.promised_until() {
+            until if self.raft.config().lease || until == Duration::MAX => until,
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// The time until which a majority has promised to elect no other leader, if the clocks can be trusted.
+    pub fn promised_until(&self) -> Duration {
+        if !self.is_leader() || self.applied_term() != self.term() {
+            Duration::ZERO
+        } else if self.lags_followers() && self.raft.raft.has_pending_conf() {
+            // The pending change may promote a learner. That learner may have applied its promotion already, and serve reads of a newer
+            // state than this leader has.
+            Duration::ZERO
+        } else if self.raft.is_sole_voter() {
+            Duration::MAX
+        } else if self.has_transferred_in(self.term()) || self.lags_followers() {
+            Duration::ZERO
+        } else {
+            self.reads.rounds().lease_until()
+        }
+    }
+
+    /// Makes the next [`Shard::answer_reads`] begin a round of heartbeats, and returns the round's number.
+    pub fn request_round(&mut self) -> u64 {
+        self.reads.request_round()
+    }
+
+    /// The last round that a majority has answered, and whose entries are applied. It confirms earlier rounds too.
+    pub fn confirmed_round(&mut self) -> u64 {
+        self.reads.confirmed_round(self.applied())
+    }
+
+    /// Begins a round for the reads that wait. A leader does not know what is committed before it has applied its first entry.
+    pub(super) fn begin_read_round(&mut self) {
+        if self.applied_term() == self.term() {
+            self.reads.begin_round(&mut self.raft);
+        }
+    }
+
+    pub(super) fn round_answered(&mut self, state: &ReadState) {
+        if let Ok(round) = state.request_ctx.as_slice().try_into() {
+            let election = self.peers.shortest_election_timeout(&self.raft);
+            let index = state.index.min(self.visible_index());
+            self.reads
+                .round_answered(&self.raft, u64::from_le_bytes(round), index, election);
+            self.confirmed_round();
+        }
+    }
+
+    /// Sets whether committed entries cannot be applied for now, as during a job of long reads. Meanwhile the leader sends no newer commit
+    /// index to its followers (see `follower_reads`).
+    pub fn defer_apply(&mut self, defers: bool) {
+        self.follower_reads.defer_apply(&mut self.raft, defers);
+    }
+
+    /// Reports that reads on this node wait for this replica to apply more entries.
+    pub fn note_waiting_reads(&mut self, now: Duration) {
+        self.follower_reads.note_waiting_reads(now);
+        self.outbox.batching_mut().set_watched(true);
+    }
+
+    /// Queues read-only requests for [`Shard::answer_reads`], or refuses them if this replica does not lead.
+    pub fn read(&mut self, requests: Vec<Request>, effects: &mut Effects) {
+        if self.is_leader() {
+            self.reads.push(requests);
+        } else {
+            Self::refuse(requests, self.raft.not_leader(), effects);
+        }
+    }
+
+    /// Lets a read skip the round of heartbeats if a [later request](Confirmation::Later) of its transaction can confirm this leader's
+    /// term. Returns whether it may. `is_confirmed` says that the read has its confirmation already.
     pub fn defer_confirmation(&self, commands: &mut Commands, is_confirmed: bool) -> bool {
         let (Confirmation::Later | Confirmation::Owed(_)) = commands.confirmation else {
             return false;
         };
-        let defers = !is_confirmed && self.shows_all() && self.now >= self.lease_until();
+        let defers = !is_confirmed && self.shows_all() && self.raft.now() >= self.lease_until();
         commands.confirmation = match defers {
             true => Confirmation::Owed(self.term()),
             false => Confirmation::Later,
@@ -41,32 +174,32 @@ impl Shard {
         defers
     }
 
-    /// Takes reads for which a majority has confirmed this leader since they arrived, or [will](Shard::defer_confirmation).
+    /// Queues reads for which a majority has confirmed this leader since they arrived, or [will confirm it](Shard::defer_confirmation).
     pub fn read_confirmed(&mut self, requests: Vec<Request>) {
         if !requests.is_empty() {
             self.reads.confirm(self.visible_index(), requests);
         }
     }
 
-    /// Answers a request once a majority has confirmed this leader. The replies come from a state that [shows all](Shard::shows_all).
+    /// Holds the replies to a request until a majority has confirmed this leader. They must come from a [current
+    /// state](Shard::shows_all).
     pub fn answer_when_confirmed(&mut self, request: Request, replies: Vec<Reply<'static>>) {
-        let round = self.reads.request_round();
-        self.reads.computed.push_back((round, request, replies));
+        self.reads.push_computed(request, replies);
     }
 
-    /// Whether this replica may answer the request from its own state without leading. One that is behind a long apply
-    /// leaves it to the leader.
+    /// Whether this replica may answer the request from its own state without leading. During a long apply it leaves that to the leader.
     pub fn may_read_stale(&self, request: &Request) -> bool {
-        request.commands.stale
-            && self.applied > 0
-            && self.has_state()
-            && !self.is_quarantined
-            && !self.is_applying()
+        request.commands.stale && self.serves_stale()
     }
 
-    /// Queues such a request. Short stale reads come here only for cold values.
+    fn serves_stale(&self) -> bool {
+        self.applied() > 0 && self.has_state() && !self.is_quarantined() && !self.is_applying()
+    }
+
+    /// Queues a request that [may be read stale](Shard::may_read_stale). A short stale read normally runs without the shard, and comes here
+    /// only if it needs values from the disk.
     pub fn read_stale(&mut self, request: Request, now: Timestamp) {
-        self.reads.fresh_stale.push((request, now));
+        self.reads.push_stale(request, now);
     }
 
     /// Refuses the reads that wait here.
@@ -79,7 +212,7 @@ impl Shard {
         !self.reads.is_empty()
     }
 
-    /// Has the reads whose cold values have arrived start over, and admits others up to `window_bytes` of fetches. Call it before
+    /// Restarts the reads whose cold values have arrived, and admits others up to `window_bytes` of fetches. Call it before
     /// [`Shard::answer_reads`].
     #[inline]
     pub fn resume_cold_reads(
@@ -89,41 +222,42 @@ impl Shard {
         window_bytes: usize,
         effects: &mut Effects,
     ) {
-        if keyspace.tier.is_on() || !self.reads.cold.is_empty() {
-            for request in (self.reads.cold).poll(now.monotonic, keyspace, window_bytes, effects) {
-                // A change of role would have refused it.
-                match self.is_leader() {
-                    true if self.config.lease => self.reads.fresh.push(request),
-                    true => self.read_confirmed(vec![request]),
-                    false => self.read_stale(request, now.wall),
-                }
-            }
+        if keyspace.tier.is_on() || !self.reads.cold().is_empty() {
+            self.reads.resume_cold(
+                &self.raft,
+                self.visible_index(),
+                now,
+                keyspace,
+                window_bytes,
+                effects,
+            );
         }
     }
 
-    /// Whether reads of cold values wait for memory. No event tells when there is some.
+    /// Whether reads of cold values wait for memory. No event signals free memory, so the driver must poll.
     pub fn has_queued_reads(&self) -> bool {
-        self.reads.cold.has_queue()
+        self.reads.cold().has_queue()
     }
 
     /// Whether a read has waited for cold values for longer than a heartbeat.
     pub fn has_slow_reads(&self) -> bool {
-        self.reads.cold.has_waited(self.config.heartbeat)
+        self.reads.cold().has_waited(self.raft.config().heartbeat)
     }
 
-    /// Whether entries can be made now. While they cannot, time stands still for keys that expire: what only an entry
-    /// could judge is read as of the last one. Nobody has seen those keys gone, and nobody will see them again who has.
+    /// Sets whether the log accepts entries. A read of a key that has expired by the clock, but not by the last entry's timestamp, normally
+    /// waits for a new entry. While the log accepts none, the read uses the last entry's timestamp instead. That is consistent, because no
+    /// client has seen the key as expired.
     pub fn note_log(&mut self, takes_entries: bool) {
-        self.is_stopped = !takes_entries;
+        self.reads.set_log_stopped(!takes_entries);
     }
 
-    /// Runs the reads that may run, and asks a majority on behalf of the others;
-    /// [`Shard::advance`] is to be called after it. Expiry is judged by the time of `now`, or that of the
-    /// last entry if it is later.
+    /// Runs the reads that may run, and begins a round of heartbeats for the others. Call [`Shard::advance`] afterwards. Expiry is judged
+    /// at `now`, or at the time of the last entry if that is later.
     ///
-    /// Those that ran under the lease are kept until [`Shard::confirm_reads`], those that may look at more than
-    /// `short_bytes`, all in all, until [`Shard::take_long_reads`], those that hang on whose clock judges expiry until
-    /// [`Shard::take_unsettled`].
+    /// Three kinds of reads stay queued for a further call:
+    /// - those that ran under the lease, for [`Shard::confirm_reads`];
+    /// - those that would exceed a total of `short_bytes`, for [`Shard::take_long_reads`];
+    /// - those whose result depends on which clock judges expiry, for [`Shard::take_unsettled`].
     pub fn answer_reads(
         &mut self,
         now: Moment,
@@ -132,267 +266,54 @@ impl Shard {
         short_bytes: usize,
         effects: &mut Effects,
     ) {
-        self.now = now.monotonic;
-        let wall = now.wall.max(keyspace.stamp());
-        let is_settled = keyspace.next_expiry().is_none_or(|next| next > wall);
-        self.wake_parked(keyspace, wall, effects);
-        // After a clock was set back, no entry would reach their time.
-        for (_, time) in &mut self.reads.long {
-            *time = wall.min(*time);
-        }
-        // All that is read in one turn is to be short.
-        let mut short_bytes = short_bytes;
-        let is_stopped = self.is_stopped;
-        if !self.reads.fresh_stale.is_empty() {
-            self.answer_stale(keyspace, random, &mut short_bytes, effects);
-        }
-        let mut run = |mut request: Request, shard: &mut Shard, effects: &mut Effects| {
-            let hangs = !is_settled && hang_on_clock(&request.commands, keyspace, wall);
-            let wall = match hangs && is_stopped {
-                true => keyspace.stamp(),
-                false => wall,
-            };
-            match attempt(
-                &mut request.commands,
-                keyspace,
-                (wall, random),
-                Runner::Turn(&mut short_bytes),
-            ) {
-                Attempted::Long => shard.reads.long.push((request, wall)),
-                Attempted::Done(..) | Attempted::Damaged(_) if hangs && !is_stopped => {
-                    request.commands.cold = None;
-                    shard.reads.unsettled.push(request);
-                }
-                attempted => return shard.end_attempt(request, attempted, effects),
-            }
-            None
-        };
-        let round = self.confirmed_round();
-        while let Some((_, request, replies)) = self.reads.computed.pop_front_if(|it| it.0 <= round)
-        {
-            effects.responses.push(answered(request, replies));
-        }
-        while let Some(requests) = self.reads.next_confirmed(self.applied) {
-            for request in requests {
-                if let Some((request, replies)) = run(request, self, effects) {
-                    effects.responses.push(answered(request, replies));
-                }
-            }
-        }
-        if !self.reads.fresh.is_empty() && now.monotonic < self.lease_until() {
-            for request in std::mem::take(&mut self.reads.fresh) {
-                let answer = run(request, self, effects);
-                self.reads.unconfirmed.extend(answer);
-            }
+        self.raft.set_now(now.monotonic);
+        let mut turn = ReadTurn::new(keyspace, now.wall, random, short_bytes);
+        let (applied, serves_stale) = (self.applied(), self.serves_stale());
+        self.reads
+            .answer_ready(&self.raft, &mut turn, applied, serves_stale, effects);
+        if self.reads.has_fresh() && now.monotonic < self.lease_until() {
+            self.reads.run_under_lease(&self.raft, &mut turn, effects);
         }
         if self.reads.wants_round() {
-            self.ask();
+            self.begin_read_round();
         }
     }
 
-    /// With tiering, a follower first attempts its reads in the turn: a job for each cold value would hold up its log.
-    fn answer_stale(
-        &mut self,
-        keyspace: &ShardState,
-        random: u64,
-        short_bytes: &mut usize,
-        effects: &mut Effects,
-    ) {
-        for (mut request, wall) in std::mem::take(&mut self.reads.fresh_stale) {
-            if request.commands.cold.is_some() && !self.may_read_stale(&request) {
-                self.pass_on(vec![request], effects);
-                continue;
-            }
-            let terms = (wall.max(keyspace.stamp()), random);
-            match (keyspace.tier.is_on()).then(|| {
-                attempt(
-                    &mut request.commands,
-                    keyspace,
-                    terms,
-                    Runner::Turn(short_bytes),
-                )
-            }) {
-                None | Some(Attempted::Long) => self.reads.stale.push((request, wall)),
-                Some(attempted) => self.answer_attempt(request, attempted, effects),
+    /// Sends the replies that were computed under the lease, if it still holds at `now`. Otherwise begins a round of heartbeats for their
+    /// reads. Read `now` from the clock after [`Shard::answer_reads`] has returned.
+    pub fn confirm_reads(&mut self, now: Duration, effects: &mut Effects) {
+        self.raft.set_now(now);
+        if self.reads.has_unconfirmed() {
+            let has_lease = now < self.lease_until();
+            self.reads.release_unconfirmed(has_lease, effects);
+            if !has_lease {
+                self.begin_read_round();
             }
         }
     }
 
-    /// Returns a request with its replies, or has it wait for what it lacks.
-    #[inline]
-    fn end_attempt(
-        &mut self,
-        mut request: Request,
-        attempted: Attempted,
-        effects: &mut Effects,
-    ) -> Option<(Request, Vec<Reply<'static>>)> {
-        match attempted {
-            // Also from a job, when other reads have used up the turn's allowance.
-            Attempted::Done(replies, _) if Outcome::is_pending(&replies) => {
-                self.reads.parked.push((request, self.now + PARKED));
-            }
-            Attempted::Done(replies, ahead) => {
-                if !ahead.is_empty() {
-                    self.reads.cold.read_ahead(ahead, effects);
-                }
-                return Some((request, replies));
-            }
-            Attempted::Cold(fetches) => self.reads.cold.fetch(request, fetches, effects),
-            Attempted::NoMemory => {
-                request.commands.cold = None;
-                Shard::refuse(vec![request], Refusal::Busy, effects);
-            }
-            Attempted::Blocks => self.reads.cold.block(request),
-            Attempted::Damaged(_) if !self.is_leader() => {
-                request.commands.stale = false;
-                self.pass_on(vec![request], effects);
-            }
-            Attempted::Damaged(replies)
-                if is_sole_voter(self.membership(), self.config.replica)
-                    || !self.reads.cold.note_damage() =>
-            {
-                return Some((request, replies));
-            }
-            Attempted::Damaged(_) => self.reads.cold.await_failover(request),
-            Attempted::Long => unreachable!("the caller has queued it for a job"),
-        }
-        None
-    }
-
-    fn answer_attempt(&mut self, request: Request, attempted: Attempted, effects: &mut Effects) {
-        if let Some((request, replies)) = self.end_attempt(request, attempted, effects) {
-            effects.responses.push(answered(request, replies));
-        }
-    }
-
-    /// Leaves reads to the leader.
-    fn pass_on(&self, mut requests: Vec<Request>, effects: &mut Effects) {
-        requests.iter_mut().for_each(|it| it.commands.cold = None);
-        Self::refuse(requests, self.not_leader(), effects);
-    }
-
-    /// Answers the waits for locks that are over. Their replies are only hints, so they need no lease.
-    fn wake_parked(&mut self, keyspace: &ShardState, wall: Timestamp, effects: &mut Effects) {
-        for (request, until) in std::mem::take(&mut self.reads.parked) {
-            let replies = read_all(
-                &request.commands,
-                keyspace,
-                wall,
-                0,
-                &mut { usize::MAX },
-                None,
-            );
-            match replies.filter(|replies| !Outcome::is_pending(replies) || self.now >= until) {
-                Some(replies) => effects.responses.push(answered(request, replies)),
-                None => self.reads.parked.push((request, until)),
-            }
-        }
-    }
-
-    /// The reads that take long and may run now, wherever that is, if there are some. Until they are done
-    /// ([`Shard::finish_job`]) the keyspace must stay as it is: nothing may be applied.
+    /// Takes the long reads that may run now, as a job. No entry may be applied until [`Shard::finish_job`].
     ///
-    /// Those stay for which the last entry is too old to judge expiry ([`Shard::wants_stamp`]), and those beyond what
-    /// may be looked at in one go, `bytes`, or one read: writes have their turn in between.
+    /// A read stays queued if the last entry is too old to judge expiry for it ([`Shard::wants_stamp`]). A job ends with the read that
+    /// exceeds `bytes`, so that writes can be applied between jobs.
     pub fn take_long_reads(
         &mut self,
         keyspace: &ShardState,
         random: u64,
         bytes: usize,
     ) -> Option<LongReads> {
-        if !self.reads.stale.is_empty() {
-            let requests = std::mem::take(&mut self.reads.stale);
-            return Some(LongReads::new(requests, None, random, &self.watch));
-        }
-        if self.reads.long.is_empty() {
-            return None;
-        }
-        let (stamp, is_stopped) = (keyspace.stamp(), self.is_stopped);
-        let mut left = Some(bytes);
-        let may_run = |(request, wall): &mut (Request, Timestamp)| {
-            if *wall > stamp && hang_on_clock(&request.commands, keyspace, *wall) {
-                if !is_stopped {
-                    return false;
-                }
-                // Time stands still.
-                *wall = stamp;
-            }
-            if left.is_none() {
-                return false;
-            }
-            let takes = effort(&request.commands, keyspace);
-            left = left.and_then(|left| left.checked_sub(takes));
-            true
-        };
-        let requests: Vec<_> = self.reads.long.extract_if(.., may_run).collect();
-        (!requests.is_empty())
-            .then(|| LongReads::new(requests, Some(self.term()), random, &self.watch))
+        self.reads
+            .take_long(&self.raft, self.trials.watch(), keyspace, random, bytes)
     }
 
-    /// Whether long reads wait for an entry with a later stamp than the last that was proposed.
+    /// Whether long reads wait for an entry with a later timestamp than the last proposal's, to decide whether their keys have expired.
     pub fn wants_stamp(&self) -> bool {
-        let mut long = self.reads.long.iter();
-        !self.is_stopped && long.any(|(_, wall)| *wall > self.time.stamp())
+        self.reads.wants_stamp_after(self.time.stamp())
     }
 
-    /// Hands out what long reads gave. This replica led when they were taken and had been confirmed to, after
-    /// they had come: all that was acknowledged before they came was applied. As long as it leads in that term its
-    /// state only goes on from there, so what they saw is right at whatever time they ran.
-    pub(super) fn long_reads_done(&mut self, done: LongReadsDone, effects: &mut Effects) {
-        let still_leads = |term| self.is_leader() && self.term() == term;
-        if done.term.map_or(!self.is_quarantined, still_leads) && !self.watch.is_abandoned() {
-            let queue = match done.term {
-                Some(_) => &mut self.reads.long,
-                None => &mut self.reads.stale,
-            };
-            queue.splice(..0, done.rest);
-            for (request, attempted) in done.answers {
-                self.answer_attempt(request, attempted, effects);
-            }
-        } else {
-            let requests = done.answers.into_iter().map(|(request, _)| request);
-            let requests = requests.chain(done.rest.into_iter().map(|(request, _)| request));
-            self.pass_on(requests.collect(), effects);
-        }
-    }
-
-    /// The reads that look at keys of which no stamp has said whether they have expired by the time of
-    /// [`Shard::answer_reads`]. They are to be proposed at that time, and run when their entry is applied.
+    /// Takes the reads of keys that have expired by the clock of [`Shard::answer_reads`], but not by the stamp of any entry. The driver
+    /// proposes them with that time, and they run when their entry is applied.
     pub fn take_unsettled(&mut self) -> Vec<Request> {
-        std::mem::take(&mut self.reads.unsettled)
-    }
-
-    /// Hands out what was read under the lease if that holds still, at a time that was read from the clock
-    /// after [`Shard::answer_reads`] returned. Otherwise a majority is asked.
-    pub fn confirm_reads(&mut self, now: Duration, effects: &mut Effects) {
-        self.now = now;
-        if self.reads.unconfirmed.is_empty() {
-            return;
-        }
-        let unconfirmed = std::mem::take(&mut self.reads.unconfirmed);
-        if now < self.lease_until() {
-            let answers = unconfirmed.into_iter();
-            effects
-                .responses
-                .extend(answers.map(|(request, replies)| answered(request, replies)));
-        } else {
-            let requests = unconfirmed.into_iter().map(|(request, _)| request);
-            self.reads.fresh.extend(requests);
-            self.ask();
-        }
-    }
-}
-
-fn answered(mut request: Request, replies: Vec<Reply<'static>>) -> Response {
-    request.commands.cold = None;
-    Response {
-        ticket: request.ticket,
-        outcome: match &replies[..] {
-            [reply @ Reply::Error(_)] if *reply == commands::transient::SHORT_OF_MEMORY => {
-                Err(Refusal::Busy)
-            }
-            _ => Ok(request.commands.confirmation.mark(replies)),
-        },
-        commands: request.commands,
+        self.reads.take_unsettled()
     }
 }

@@ -1,9 +1,11 @@
-use commands::log::BatchHeader;
+use cluster_map::Role;
+use engine::log::BatchHeader;
+use keyspace::ShardState;
 
-use super::proposals::{SHARED_BYTES, batch, share_writes};
 use super::*;
-use crate::MemberChange;
-use crate::Ticket;
+use crate::entry::batch;
+use crate::in_flight::{SHARED_BYTES, share_writes};
+use crate::{Commands, MemberChange, Ticket};
 
 fn settle(shard: &mut Shard, keyspace: &mut ShardState) {
     let mut effects = Effects::default();
@@ -11,6 +13,13 @@ fn settle(shard: &mut Shard, keyspace: &mut ShardState) {
     shard.persisted(effects.mark.take().expect("an entry is to be written"));
     shard.advance(&mut effects);
     shard.apply(keyspace, usize::MAX, |_| None, &mut effects);
+}
+
+fn after_first_entry() -> Start {
+    Start {
+        applied: 1,
+        ..Start::default()
+    }
 }
 
 /// A replica that leads, as it is the only one.
@@ -31,7 +40,7 @@ fn sole_leader() -> Shard {
         role: Role::Voter,
     };
     let log = LogStore::new(1, 1, Membership::new([sole]));
-    Shard::start(config, log, 1, Timestamp::ZERO, None, Duration::ZERO)
+    Shard::start(config, log, after_first_entry(), Duration::ZERO)
 }
 
 #[test]
@@ -56,10 +65,10 @@ fn a_sole_voter_sends_no_entries_before_its_term_is_durable() {
         role,
     });
     let (config, log) = (
-        sole_leader().config,
+        *sole_leader().raft.config(),
         LogStore::new(1, 1, Membership::new(members)),
     );
-    let mut shard = Shard::start(config, log, 1, Timestamp::ZERO, None, Duration::ZERO);
+    let mut shard = Shard::start(config, log, after_first_entry(), Duration::ZERO);
     let mut effects = Effects::default();
     shard.advance(&mut effects);
     assert!(shard.is_leader() && effects.messages.is_empty());
@@ -87,13 +96,13 @@ fn leaders_of_a_node_beat_in_the_same_moments() {
     for began in [210, 270] {
         let mut shard = sole_leader();
         shard.tick(Duration::from_millis(began), &mut Effects::default());
-        assert_eq!(shard.next_beat, Duration::from_millis(300));
+        assert_eq!(shard.raft.next_heartbeat(), Duration::from_millis(300));
     }
 }
 
 #[test]
 fn a_request_that_fills_its_entry_shares_it_and_can_still_be_changed() {
-    let (set, db) = (commands::by_name(b"set").unwrap(), base::Db::default());
+    let (set, db) = (engine::by_name(b"set").unwrap(), base::Db::default());
     let request = |(ticket, size)| {
         let mut commands = Commands::default();
         commands.push(set, db, &[b"set", b"key", &vec![7; size]]);
@@ -132,7 +141,7 @@ fn checks_and_snapshot_headers_keep_their_bytes() {
         CheckEntry::decode(bytes).map(encode)
     });
 
-    let founder = meta::Founder {
+    let founder = cluster_map::Founder {
         node: NodeId(6),
         incarnation: base::Incarnation(7),
         lineage: base::Lineage::default(),
@@ -143,18 +152,18 @@ fn checks_and_snapshot_headers_keep_their_bytes() {
         formats: 2,
         zone: None,
     };
-    let map = meta::ClusterMap::founding(base::ClusterId(8), &[founder], 1, 3, 9);
-    let member = meta::Member {
+    let map = cluster_map::ClusterMap::founding(base::ClusterId(8), &[founder], 1, 3, 9);
+    let member = cluster_map::Member {
         replica: ReplicaId(10),
         node: NodeId(11),
-        role: meta::Role::Voter,
+        role: cluster_map::Role::Voter,
     };
     let headers = [None, Some(map)].map(|map| crate::SnapshotMeta {
         term: 12,
         index: 13,
-        membership: meta::Membership::new([member]),
+        membership: cluster_map::Membership::new([member]),
         map,
-        term_starts: meta::TermStarts::default(),
+        term_starts: cluster_map::TermStarts::default(),
     });
     let encode = |header: crate::SnapshotMeta| written(|out| header.encode(out));
     check("snapshots", headers.map(encode), |bytes| {

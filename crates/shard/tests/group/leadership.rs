@@ -1,9 +1,9 @@
-//! Who leads, and since when.
+//! Elections and leadership transfers.
 
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId};
-use commands::Reply;
+use engine::Reply;
 use shard::{ChangeRefused, Refusal};
 
 use super::world::{ELECTION, World};

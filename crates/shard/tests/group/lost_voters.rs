@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId};
-use commands::Reply;
-use meta::Change;
+use cluster_map::Change;
+use engine::Reply;
 use shard::{Effects, MemberChange, Survivors};
 
 use super::world::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Tells the running replicas, as the operator's command does, that these survive.
+/// Starts a quorum recovery with these survivors on the running replicas, as the operator's command does.
 fn recover(world: &mut World, ids: &[u64], change: Option<Change>) {
     let replicas = ids.iter().map(|id| (ReplicaId(*id), NodeId(*id))).collect();
     let survivors = Survivors {
@@ -118,7 +118,10 @@ fn a_newer_map_replaces_that_of_the_survivor_also_in_a_replay() {
     let mut newest = world.replica(leader).shard.map().unwrap().clone();
     let settings = keyspace::Settings::default().changed(&[("timeout", Some(b"5"))]);
     let settings = settings.unwrap();
-    newest.set_settings(settings.version(), settings.encoded().clone());
+    newest.set_settings(cluster_map::Settings::encoded(
+        settings.version(),
+        settings.encoded().clone(),
+    ));
     let (epoch, lost) = (newest.epoch, vec![NodeId(leader), NodeId(other)]);
     world.kill(leader);
     world.kill(other);

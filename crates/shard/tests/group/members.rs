@@ -1,10 +1,10 @@
-//! Changes of who holds a copy, and of the map.
+//! Changes of the membership and of the cluster map.
 
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId, ShardId};
-use commands::Reply;
-use meta::{Change, Outcome, Role};
+use cluster_map::{Change, Outcome, Role};
+use engine::Reply;
 use shard::{ChangeRefused, Effects, MemberChange, Ticket};
 
 use super::world::World;
@@ -189,7 +189,7 @@ fn the_map_changes_on_all_replicas() {
     assert!(matches!(changes[1], (Ticket(2), Ok(Err(_)))), "{changes:?}");
     let drain = Change::SetState {
         node: NodeId(2),
-        state: meta::NodeState::Draining,
+        state: cluster_map::NodeState::Draining,
     };
     let replica = world.replica(leader);
     replica
@@ -201,7 +201,10 @@ fn the_map_changes_on_all_replicas() {
     world.run(Duration::from_millis(200));
     for replica in world.replicas.values() {
         let map = replica.shard.map().expect("shard 0 has a map");
-        assert_eq!(map.nodes[&NodeId(2)].state, meta::NodeState::Draining);
+        assert_eq!(
+            map.nodes[&NodeId(2)].state,
+            cluster_map::NodeState::Draining
+        );
     }
     let gone = world.kill(leader);
     world.restart(leader, gone);
@@ -212,7 +215,10 @@ fn the_map_changes_on_all_replicas() {
         .shard
         .map()
         .expect("shard 0 has a map");
-    assert_eq!(map.nodes[&NodeId(2)].state, meta::NodeState::Draining);
+    assert_eq!(
+        map.nodes[&NodeId(2)].state,
+        cluster_map::NodeState::Draining
+    );
 }
 
 #[test]
@@ -228,7 +234,7 @@ fn that_a_replica_is_gone_is_not_forgotten() {
         world.settle();
         assert!(!world.replica(leader).shard.change_pending());
     }
-    // Nothing is written after that, and who is gone votes for nobody.
+    // No entry is written after that, and the removed replica no longer votes.
     for other in others {
         world.kill(other);
     }

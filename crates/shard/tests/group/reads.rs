@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId, Timestamp};
-use commands::{Reply, SHORT_BYTES};
+use engine::{Reply, SHORT_BYTES};
 use shard::Refusal;
 
 use super::world::{ELECTION, World, request};

@@ -1,8 +1,8 @@
-//! What a majority has, stays.
+//! Entries that a majority has stored are never lost.
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
 use super::world::{PATIENCE, World};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 
 use super::world::{HEARTBEAT, World};
 

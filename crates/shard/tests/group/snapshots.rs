@@ -1,13 +1,13 @@
-//! Followers that miss more than the log has.
+//! Followers that need entries which the leader's log no longer has.
 
 use std::time::Duration;
 
 use base::{NodeId, ReplicaId};
-use commands::Reply;
+use engine::Reply;
 
 use super::world::World;
 
-/// Leaves a follower behind that only a snapshot can help.
+/// Makes a follower lag so far that it needs a snapshot.
 fn left_behind(world: &mut World, leader: u64) -> u64 {
     let follower = *world.replicas.keys().find(|id| **id != leader).unwrap();
     world.isolate(follower);
@@ -30,7 +30,7 @@ fn a_follower_goes_on_from_a_snapshot() {
     assert!(world.fetch(follower));
     world.run(Duration::from_millis(500));
     world.assert_equal();
-    // It is as good as any other.
+    // The follower is now a full member again.
     let other = *world
         .replicas
         .keys()
@@ -54,7 +54,7 @@ fn the_log_can_let_go_of_what_a_snapshot_has_before_it_takes_anything_more() {
     assert_eq!(purged(&mut world, leader), Some((ReplicaId(leader), index)));
     world.replica(follower).disk_held = true;
     assert!(world.fetch(follower));
-    // A crash now leaves the file alone: the entry that it ends with tells whether what the log has behind it is of use.
+    // A crash now leaves only the snapshot file. The entry at its index shows whether the later entries of the log are valid.
     let kept = Some((ReplicaId(follower), index - 1));
     assert_eq!(purged(&mut world, follower), kept);
 }
@@ -115,12 +115,12 @@ fn no_snapshot_is_made_while_another_is_on_its_way_into_the_keyspace() {
     assert_eq!(meta.map(|meta| meta.index), Some(applied));
 }
 
-/// What may be kept for who is filled, in the tests below.
+/// The limit on the log that is kept for a catching-up replica, in the tests below.
 const LIMIT: usize = 1 << 20;
-/// What a test writes at a time.
+/// The size of one write in these tests.
 const VALUE: usize = 4 << 10;
 
-/// A leader whose log was cut behind a follower that is back now, and has been offered a snapshot of that entry.
+/// A leader that has compacted its log past a follower, which has returned and was offered a snapshot at the returned index.
 fn to_be_filled() -> (World, u64, u64, u64) {
     let (mut world, leader) = World::led(3);
     for replica in world.replicas.values_mut() {
@@ -145,7 +145,7 @@ fn write(world: &mut World, leader: u64) {
     drop(world.outcome(leader, 1000));
 }
 
-/// Writes as much as is let in, and more than can be kept; how much that was.
+/// Writes until the leader holds writes, or the retention limit is exceeded. Returns the amount written.
 fn flood(world: &mut World, leader: u64) -> usize {
     let mut written = 0;
     for _ in 0..2 * LIMIT / VALUE {
@@ -226,7 +226,7 @@ fn what_a_follower_needs_is_kept_while_its_connection_is_lost() {
     world.assert_equal();
 }
 
-/// A follower that has seen nothing of what takes ten times what is kept in memory.
+/// A follower that has missed ten times as much log as the leader keeps in memory.
 fn lagging() -> (World, u64, u64) {
     let (mut world, leader) = World::led(3);
     for replica in world.replicas.values_mut() {
@@ -262,7 +262,7 @@ fn a_leader_that_was_away_is_sent_entries_from_the_disk_of_the_next_one() {
     for replica in world.replicas.values_mut() {
         replica.shard.set_catch_up_bytes(LIMIT);
     }
-    // More than may be on its way to a follower, and more than is kept in memory.
+    // More than may be in flight to a follower, and more than is kept in memory.
     let fill = |world: &mut World, leader| {
         for _ in 0..(3 << 20) / VALUE {
             write(world, leader);
@@ -317,7 +317,7 @@ fn who_gets_on_slowly_does_not_hold_up_the_others_for_long() {
         }
     }
     assert!(held_early >= Duration::from_secs(50), "{held_early:?}");
-    // A minute, and a tenth of what follows.
+    // Writes may be held for a minute, plus a tenth of the time after that.
     assert!(held <= Duration::from_secs(120), "{held:?}");
 }
 

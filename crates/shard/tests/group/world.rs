@@ -1,13 +1,13 @@
-//! Replicas, each on a node of its number, with disks that keep what they are told at once unless they
-//! are held, and a network that the test can cut.
+//! Several replicas, each on the node with its own number. Their disks sync at once unless the test holds them, and the test can
+//! partition their network.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use base::{ClusterId, Db, Incarnation, Lineage, Moment, NodeId, ReplicaId, ShardId, Timestamp};
-use commands::{Reply, SHORT_BYTES};
+use cluster_map::{ClusterMap, Founder, Membership};
+use engine::{Reply, SHORT_BYTES};
 use keyspace::{ShardState, SnapshotLoader};
-use meta::{ClusterMap, Founder, Membership};
 use shard::{
     Commands, Config, Effects, Mark, Recovery, Refusal, Request, Response, Shard, SnapshotMeta,
     Ticket, WantedEntries,
@@ -26,11 +26,11 @@ pub(crate) struct Replica {
     pub(crate) effects: Effects,
     /// Records that are durable.
     log: Vec<u8>,
-    /// Records that are not, each batch with its mark and the end of its sync.
+    /// Records that are not durable yet, each batch with its mark and the time at which its sync ends.
     pending: VecDeque<(Mark, Vec<u8>, Duration)>,
     /// A read of the log, and its end.
     reading: Option<(WantedEntries, Duration)>,
-    /// Nothing becomes durable.
+    /// Whether the disk hangs, so that no record becomes durable.
     pub(crate) disk_held: bool,
     pub(crate) snapshot: (SnapshotMeta, Vec<u8>),
     /// Entries cannot be read back from the log.
@@ -88,7 +88,7 @@ pub(crate) fn founding_map(nodes: u64) -> ClusterMap {
 }
 
 impl World {
-    /// That many voters, founded together.
+    /// Bootstraps a shard with that many voters.
     pub(crate) fn founded(voters: u64) -> World {
         let map = founding_map(voters);
         let members = map.membership_at_founding(ShardId(0));
@@ -111,7 +111,7 @@ impl World {
         world
     }
 
-    /// The same, once one of them leads and serves.
+    /// Bootstraps a shard, and waits until it has a leader that serves.
     pub(crate) fn led(voters: u64) -> (World, u64) {
         let mut world = World::founded(voters);
         let leader = world.elect();
@@ -167,7 +167,7 @@ impl World {
         self.replicas.insert(id, replica);
     }
 
-    /// A replica that has nothing yet.
+    /// Adds an empty replica.
     pub(crate) fn add_empty(&mut self, id: u64) {
         let shard = Shard::empty(config(id), self.now);
         let nothing = SnapshotMeta {
@@ -175,7 +175,7 @@ impl World {
             index: 0,
             membership: Membership::default(),
             map: None,
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
         };
         let keyspace = bytes_of(&mut ShardState::new(5));
         self.insert(id, shard, load(&keyspace), (nothing, keyspace), Vec::new());
@@ -197,7 +197,7 @@ impl World {
         self.start(id, gone.snapshot, gone.log);
     }
 
-    /// A bit of time passes.
+    /// Advances the clock by one step.
     pub(crate) fn step(&mut self) {
         self.now += STEP;
         let now = self.now;
@@ -216,7 +216,7 @@ impl World {
         }
     }
 
-    /// Everything that can be done without the clock is.
+    /// Runs all work that needs no further time.
     pub(crate) fn settle(&mut self) {
         loop {
             let ids: Vec<u64> = self.replicas.keys().copied().collect();
@@ -330,7 +330,7 @@ impl World {
         self.settle();
     }
 
-    /// What became of a request, once that is known.
+    /// The outcome of a request, once it is known.
     pub(crate) fn outcome(
         &mut self,
         id: u64,
@@ -355,7 +355,7 @@ impl World {
         record(id, body).encode(&mut replica.log);
     }
 
-    /// The same, while the one before is on its way to somebody, who goes on with it.
+    /// Takes a snapshot while the previous one is still being sent to a follower.
     pub(crate) fn make_newer_snapshot(&mut self, id: u64) {
         let before = self.replica(id).snapshot.clone();
         self.make_snapshot(id);
@@ -363,7 +363,7 @@ impl World {
         self.replica(id).snapshot = before;
     }
 
-    /// Brings a snapshot that a replica needs, if it is the newest of its leader.
+    /// Delivers the snapshot that a replica needs, if it is its leader's newest.
     pub(crate) fn fetch(&mut self, id: u64) -> bool {
         let Some(incoming) = self.replica(id).shard.incoming() else {
             return false;
@@ -403,7 +403,7 @@ impl World {
     }
 }
 
-/// What a driver reads back from the disk.
+/// Reads entries back from the disk, as a driver does.
 fn read_back(mut log: &[u8], wanted: &WantedEntries) -> Vec<StoredEntry> {
     let (mut entries, mut read) = (Vec::new(), 0);
     let mut next = wanted.first;
@@ -441,8 +441,8 @@ fn record(id: u64, body: Body<'_>) -> Record<'_> {
 pub(crate) fn request(ticket: u64, call: &[&str]) -> Request {
     let args: Vec<&[u8]> = call.iter().map(|arg| arg.as_bytes()).collect();
     let command = match call[0] {
-        "configure" => &commands::settings::CONFIGURE,
-        _ => commands::by_name(args[0]).expect("tests use commands that exist"),
+        "configure" => &engine::settings::CONFIGURE,
+        _ => engine::by_name(args[0]).expect("tests use commands that exist"),
     };
     let mut commands = Commands::default();
     commands.push(command, Db::default(), &args);

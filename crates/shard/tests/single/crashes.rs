@@ -19,14 +19,14 @@ enum Step {
     Sweep,
     Advance,
     Apply,
-    /// So many batches become durable.
+    /// This many batches become durable.
     Persist(usize),
     Settle,
     Tick,
     BeginSnapshot,
     WriteSnapshot(usize),
     Cut,
-    /// The node ends. So many batches that were not known to be durable are there after all.
+    /// The node crashes. This many batches survive although they were not reported as durable.
     Crash(usize),
 }
 
@@ -61,18 +61,18 @@ struct Proposed {
 }
 
 struct Asked {
-    /// None once those who asked are gone.
+    /// `None` once a crash has removed the waiting clients.
     ticket: Option<u64>,
     calls: Vec<Call>,
 }
 
-/// A shard, what was proposed to it, and what it has to answer.
+/// A shard, its proposals, and the responses that the model expects.
 struct World {
     driver: Driver,
     clock: u64,
     tickets: u64,
     now: Duration,
-    /// By index; what a crash has lost is taken out.
+    /// The proposals by index, without those that a crash has lost.
     proposed: BTreeMap<u64, Proposed>,
     /// The state after the entries up to `known`.
     model: Model,
@@ -175,7 +175,7 @@ impl World {
         assert_eq!(found, self.model.at(stamp));
     }
 
-    /// Starts again from what the disk kept. Nothing that was answered is gone.
+    /// Restarts from the disk, and checks that no acknowledged write is lost.
     fn crash(&mut self, kept: usize) {
         self.driver.restart(kept).unwrap();
         let last = self.driver.disk.last_persisted();
@@ -197,7 +197,7 @@ impl World {
         self.check_same_as_whole_log();
     }
 
-    /// The state is the one that the whole log makes.
+    /// Checks that the state equals the result of replaying the whole log.
     fn check_same_as_whole_log(&self) {
         let mut whole = Driver::start(self.driver.disk.uncut()).unwrap();
         whole.settle();

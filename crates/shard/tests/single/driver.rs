@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use base::{Moment, NodeId, ReplicaId, ShardId, Timestamp};
+use cluster_map::{Member, Membership, Role};
 use keyspace::{ShardState, SnapshotLoader};
-use meta::{Member, Membership, Role};
 use shard::{
     Commands, Config, Effects, Mark, Recovery, RecoveryError, Replayed, Request, Response, Shard,
     SnapshotMeta, Ticket,
@@ -21,21 +21,20 @@ pub(crate) struct Driver {
     pub(crate) keyspace: ShardState,
     pub(crate) disk: Disk,
     pub(crate) effects: Effects,
-    /// What the last start replayed.
+    /// The amount of log that the last start replayed.
     pub(crate) replayed: Replayed,
     seed: u64,
     /// A snapshot that is being taken.
     snapshot: Option<(SnapshotMeta, Vec<u8>)>,
 }
 
-/// What was handed out to be persisted, in order. Like a block of the log, a batch is there as a
-/// whole or not at all.
+/// The records that were handed out, in order. Like a block of the log, a batch survives completely or not at all.
 #[derive(Clone)]
 pub(crate) struct Disk {
     batches: Vec<Batch>,
-    /// So many batches are durable and known to be.
+    /// The number of batches that are durable, and reported as such.
     persisted: usize,
-    /// All batches since the founding, though some of them may have been cut off the log.
+    /// All batches since the bootstrap, including those that were purged from the log.
     history: Vec<Vec<u8>>,
     /// The newest finished snapshot.
     snapshot: Snapshot,
@@ -43,7 +42,7 @@ pub(crate) struct Disk {
 
 #[derive(Clone)]
 struct Batch {
-    /// None for what the driver itself, or an earlier start, wrote.
+    /// `None` for batches that the driver itself, or an earlier start, wrote.
     mark: Option<Mark>,
     records: Vec<u8>,
 }
@@ -55,7 +54,7 @@ struct Snapshot {
 }
 
 impl Disk {
-    /// A replica as it is founded, alone or among others.
+    /// The disk of a newly bootstrapped replica, alone or among others.
     pub(crate) fn founded(voters: &[u64]) -> Disk {
         Disk {
             batches: Vec::new(),
@@ -68,7 +67,7 @@ impl Disk {
         }
     }
 
-    /// The same without any snapshot but that of the founding, and with the whole log.
+    /// A copy with only the bootstrap snapshot, and with the whole log.
     pub(crate) fn uncut(&self) -> Disk {
         let voters = self.snapshot.meta.membership.voters();
         let voters: Vec<u64> = voters.map(|voter| voter.replica.0).collect();
@@ -95,7 +94,7 @@ impl Disk {
         self.batches.push(batch);
     }
 
-    /// Forgets what is not durable, but for so many batches of it.
+    /// Drops the batches that are not durable, except for the given number of them.
     fn lose(&mut self, kept: usize) {
         let lost = self.unpersisted().saturating_sub(kept);
         self.batches.truncate(self.batches.len() - lost);
@@ -103,8 +102,8 @@ impl Disk {
         self.persisted = self.batches.len();
     }
 
-    /// Cuts the log as far as the newest snapshot allows. What the removed part said last about
-    /// other things than entries is repeated, as the log does it.
+    /// Purges the log up to the newest snapshot. The last records of the purged part, other than entries, are written again, as the real
+    /// log does.
     fn cut(&mut self) {
         let index = self.snapshot.meta.index;
         let removable = self.batches[..self.persisted]
@@ -156,7 +155,7 @@ impl Batch {
 }
 
 impl Driver {
-    /// A sole voter that was just founded and has become the leader.
+    /// A newly bootstrapped sole voter that has become the leader.
     pub(crate) fn led() -> Driver {
         let mut driver = Driver::start(Disk::founded(&[REPLICA.0])).unwrap();
         driver.settle();
@@ -197,7 +196,7 @@ impl Driver {
         );
     }
 
-    /// Takes what is to be written.
+    /// Collects the records that the shard wants written.
     pub(crate) fn advance(&mut self) {
         self.shard.advance(&mut self.effects);
         if let Some(mark) = self.effects.mark.take() {
@@ -212,7 +211,7 @@ impl Driver {
         );
     }
 
-    /// The next batches, at most so many, become durable; the shard is told of the last of them.
+    /// Makes up to the given number of batches durable, and reports the last one to the shard.
     pub(crate) fn persist(&mut self, batches: usize) {
         let before = self.disk.persisted;
         self.disk.persisted = before.saturating_add(batches).min(self.disk.batches.len());
@@ -237,7 +236,7 @@ impl Driver {
         );
     }
 
-    /// Does all that there is to do.
+    /// Runs until the shard has no more work.
     pub(crate) fn settle(&mut self) {
         loop {
             self.advance();
@@ -250,7 +249,7 @@ impl Driver {
         }
     }
 
-    /// What was answered since the last call.
+    /// The responses since the last call.
     pub(crate) fn responses(&mut self) -> Vec<Response> {
         std::mem::take(&mut self.effects.responses)
     }
@@ -263,7 +262,7 @@ impl Driver {
         }
     }
 
-    /// Goes on with the snapshot. Once it is complete, the log says so and is cut.
+    /// Continues the snapshot. Once it is complete, logs that and purges the log.
     pub(crate) fn write_snapshot(&mut self, budget_bytes: usize) {
         let Some((_, bytes)) = &mut self.snapshot else {
             return;
@@ -281,13 +280,12 @@ impl Driver {
         self.disk.append(Batch::own(records));
     }
 
-    /// Cuts the log behind the newest snapshot.
+    /// Purges the log up to the newest snapshot.
     pub(crate) fn cut(&mut self) {
         self.disk.cut();
     }
 
-    /// Ends and starts again; so many of the batches that were not known to be durable are there
-    /// nevertheless.
+    /// Crashes and restarts. The given number of batches survive although they were not reported as durable.
     pub(crate) fn restart(&mut self, kept: usize) -> Result<(), RecoveryError> {
         self.disk.lose(kept);
         *self = Driver::start(self.disk.clone())?;
@@ -335,7 +333,7 @@ pub(crate) fn request(ticket: u64, calls: &[&[&str]]) -> Request {
     let mut commands = Commands::default();
     for call in calls {
         let args: Vec<&[u8]> = call.iter().map(|arg| arg.as_bytes()).collect();
-        let command = commands::by_name(args[0]).expect("tests use commands that exist");
+        let command = engine::by_name(args[0]).expect("tests use commands that exist");
         commands.push(command, base::Db::default(), &args);
     }
     Request {
@@ -358,7 +356,7 @@ fn load(bytes: &[u8]) -> ShardState {
     loader.finish().unwrap()
 }
 
-/// When the wall clock shows that many milliseconds.
+/// The moment at which the wall clock shows that many milliseconds.
 pub(crate) fn moment(wall: u64) -> Moment {
     Moment {
         wall: Timestamp::from_millis(wall),

@@ -1,9 +1,9 @@
-//! What a few commands do, said once more in the simplest way.
+//! A minimal reference model of a few commands.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use commands::Reply;
+use engine::Reply;
 use proptest::prelude::*;
 use shard::Request;
 
@@ -90,7 +90,7 @@ impl Model {
             Call::Increment(key) => {
                 let (value, _) = self.values.entry(key).or_insert(("0".into(), None));
                 let number = value.parse::<i64>().ok();
-                // "007" is no number of Redis.
+                // Redis does not parse "007" as an integer.
                 let number = number.filter(|number| number.to_string() == *value);
                 match number.and_then(|number| number.checked_add(1)) {
                     Some(number) => {

@@ -1,9 +1,9 @@
-//! Records that make a log, and records that do not.
+//! Recovery from valid and invalid sequences of log records.
 
 use std::time::Duration;
 
 use base::Timestamp;
-use commands::log::BatchHeader;
+use engine::log::BatchHeader;
 use keyspace::ShardState;
 use shard::{Recovery, RecoveryError, Replayed, Shard, SnapshotMeta};
 use wal::Body;
@@ -19,7 +19,7 @@ fn at(term: u64, index: u64, voters: &[u64]) -> Recovery {
         index,
         membership: members(voters),
         map: None,
-        term_starts: meta::TermStarts::default(),
+        term_starts: cluster_map::TermStarts::default(),
     };
     Recovery::new(config(), &meta, ShardState::new(1))
 }

@@ -1,9 +1,9 @@
-//! What becomes of proposals, step by step.
+//! The life of proposals, step by step.
 
 use std::borrow::Cow;
 
 use base::Timestamp;
-use commands::Reply;
+use engine::Reply;
 use shard::{Effects, Refusal, Shard};
 
 use super::driver::{Disk, Driver, may_read, moment, request};

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use commands::Reply;
+use engine::Reply;
 
 use super::replay::Executed;
 use super::{Invariant, Violation, violated};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use base::{Db, ShardId, Timestamp};
-use commands::searching::Call;
+use engine::searching::Call;
 use keyspace::indexes::{Maintained, definitions, with_source};
 use keyspace::{ShardState, tier};
 use search::index::{Found, Index};
@@ -120,7 +120,7 @@ mod tests {
         let defined = state.change_settings(&[(&name, Some(&definitions::encode(&args)))]);
         defined.unwrap();
         let set = |hash: &mut HashMut<'_>| hash.set(b"balance", balance.as_bytes());
-        (state.change_hash(Db::default(), b"account", Absent::Make, set)).unwrap();
+        (state.change_hash(Db::default(), b"account", Absent::Create, set)).unwrap();
         assert!((0..1000).any(|_| !upkeep(&mut state, || 1).has_more));
         state
     }

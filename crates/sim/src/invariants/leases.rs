@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
-use meta::ClusterMap;
+use cluster_map::ClusterMap;
 
 use super::{Invariant, ReplicaKey, Violation, violated};
 

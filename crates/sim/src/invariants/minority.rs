@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::ShardId;
-use commands::Reply;
+use engine::Reply;
 use keyspace::ShardState;
 
 use super::{Invariant, Violation, violated};

@@ -19,8 +19,8 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use base::{Db, Timestamp};
-use commands::blocking::{Wait, found_nothing};
-use commands::{Reply, by_name};
+use engine::blocking::{Wait, found_nothing};
+use engine::{Reply, by_name};
 
 use self::corrected::Corrected;
 pub(crate) use self::model::Model;
@@ -530,4 +530,33 @@ fn compare_states(model: &Model, replayed: &Replayed) -> Result<(), Violation> {
     let (name, found, expected) = (key.1.escape_ascii(), found.get(key), expected.get(key));
     let text = format!("in the end {name} is {found:?}, but in one keyspace {expected:?}");
     violated(Invariant::Oracle, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::table::Session;
+
+    #[test]
+    fn a_function_may_be_missing_only_if_its_load_was_refused() {
+        let missing = Reply::refusal("ERR Function not found");
+        for (loaded, may_be_missing) in [
+            (Reply::refusal("MISCONF the disk is full"), true),
+            (Reply::Ok, false),
+        ] {
+            let record = Record {
+                number: 0,
+                session: Session {
+                    db: 0,
+                    watched: Vec::new(),
+                    requests: vec![Request::Call("function load replace $library".into())],
+                    scan: None,
+                },
+                moments: Vec::new(),
+                // The first reply is that of SELECT.
+                replies: vec![Reply::Ok, loaded],
+            };
+            assert_eq!(Cursor::new(&record).lacks_script(&missing), may_be_missing);
+        }
+    }
 }

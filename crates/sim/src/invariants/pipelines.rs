@@ -8,9 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use base::{Format, ShardId};
-use commands::Reply;
-use commands::watch::KILLED;
+use base::ShardId;
+use engine::Reply;
+use engine::watch::KILLED;
 
 use super::replay::Executed;
 use super::{Invariant, Violation};
@@ -180,10 +180,7 @@ impl Checker<'_> {
                     && (earlier.is_aborted() || earlier.acknowledged_at().is_none());
             let is_missing =
                 earlier.step.writes_pair() && earlier.committed.is_empty() && !may_abort;
-            // Format 1 keeps the order only within a shard.
-            let is_ordered = self.plan.oldest_format() >= Format::V2
-                || found.contains(&shard_of(earlier.pair, shards));
-            require(!(is_missing && is_ordered), "was committed behind a hole")?;
+            require(!is_missing, "was committed behind a hole")?;
             let overtook = |own: &(ShardId, usize)| {
                 earlier
                     .committed

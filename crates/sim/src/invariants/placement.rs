@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use base::ShardId;
-use meta::{ClusterMap, Membership};
+use cluster_map::{ClusterMap, Membership};
 use shard::Shard;
 
 use super::{Invariant, Violation, violated};

@@ -7,9 +7,9 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use base::ShardId;
-use commands::messages::{ORDERED, PUBLISH, Published, QUEUED, RELAY};
+use engine::messages::{ORDERED, PUBLISH, Published, QUEUED, RELAY};
 use keyspace::{Class, LOST};
-use node::wire::Heard;
+use node::wire::EventRef;
 
 use super::replay::Executed;
 use super::{Invariant, Violation, violated};
@@ -36,7 +36,7 @@ pub enum Stream {
 pub type Streams = BTreeMap<Stream, Vec<Option<usize>>>;
 
 /// Appends what an event of that shard says.
-pub fn note(streams: &mut Streams, shard: ShardId, heard: &Heard<'_>) {
+pub fn note(streams: &mut Streams, shard: ShardId, heard: &EventRef<'_>) {
     let number = |text: &[u8]| str::from_utf8(text).ok()?.parse().ok();
     let mut push = |stream, number| streams.entry(stream).or_default().push(number);
     match (heard.event, heard.key.strip_prefix(KEY_PREFIX.as_bytes())) {
@@ -109,8 +109,6 @@ pub struct PubSub {
     pub publications: Vec<Publication>,
     /// Also those that have gone.
     pub subscribers: Vec<Subscriber>,
-    /// When a leader last had a format in which the messages of scripts bypass the ordered log.
-    pub unordered_until: Duration,
 }
 
 impl PubSub {
@@ -168,7 +166,6 @@ impl PubSub {
         let is_missing = |(number, it): &(usize, &Publication)| {
             it.ended.is_some()
                 && !seen.contains(number)
-                && (it.counter.is_none() || it.began > self.unordered_until)
                 && (is_prompt(it) || !order.contains(&None))
         };
         let missing = self.publications.iter().enumerate().find(is_missing);

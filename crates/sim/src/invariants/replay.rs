@@ -6,15 +6,15 @@
 use std::collections::BTreeSet;
 
 use base::{Db, ShardId, Timestamp};
-use commands::blocking::READY_IN_GROUP;
-use commands::cross::commit::{self, RUN, Run};
-use commands::cross::protocol::{self, DECIDE};
-use commands::cross::{self, Guard, Halt, Outcome};
-use commands::log::{BatchHeader, decode};
-use commands::transaction::{EXEC, ReadBudget, run_sliced};
-use commands::{Meter, Reply, WriteContext, apply};
+use engine::blocking::READY_IN_GROUP;
+use engine::cross::commit::{self, RUN, Run};
+use engine::cross::protocol::{self, DECIDE};
+use engine::cross::{self, Guard, Halt, Outcome};
+use engine::log::{BatchHeader, decode};
+use engine::transaction::{EXEC, ReadBudget, run_sliced};
+use engine::{Meter, Reply, WriteContext, apply};
 use keyspace::{Class, Classes, ShardState, SlotOwnership, TransactionId};
-use node::startup::empty_keyspace;
+use node::snapshot::empty_keyspace;
 use shard::batch_of;
 
 use super::state_machine::{StateMachine, digest};
@@ -129,9 +129,9 @@ pub(super) fn replay(
                 });
             }
             let mut notices = keyspace.events.take();
-            commands::messages::end_entry(&mut keyspace, index, &mut notices);
+            engine::messages::end_entry(&mut keyspace, index, &mut notices);
             for notice in &notices {
-                pubsub::note(&mut all.streams, shard, &node::wire::Heard::of(notice));
+                pubsub::note(&mut all.streams, shard, &node::wire::EventRef::of(notice));
             }
         }
         let known = machine.digest_after(shard, last);
@@ -215,12 +215,12 @@ fn apply_batch(
                 keyspace,
                 command,
                 &args,
-                context.with(&commands::Scripting::NONE.sliced(slice)),
+                context.with(&engine::Scripting::NONE.sliced(slice)),
             )
             .reply
         };
         is_halted |= Halt::of(&reply) == Some(Halt::Slow)
-            || commands::transient::halts_entry(header.format, command, &args, &reply);
+            || engine::transient::halts_entry(header.format, command, &args, &reply);
         guard.note(command, &args, &reply);
         let (mut ops, replies) = match reply {
             reply if command.id == DECIDE.id => match Outcome::of(&DECIDE, reply) {

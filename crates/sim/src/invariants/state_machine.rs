@@ -15,6 +15,8 @@ pub(crate) struct StateMachine {
     /// An entry that was given up had been applied somewhere.
     pub(super) has_lost: bool,
     progress: usize,
+    /// A hash of every state that a replica has reached, in order.
+    pub(super) states: u64,
 }
 
 #[derive(Debug, Default)]
@@ -133,6 +135,7 @@ impl StateMachine {
             return Ok(());
         }
         let digest = digest(keyspace);
+        self.states = fingerprint([self.states, digest].map(u64::to_le_bytes).as_flattened());
         let known = *committed.digests.entry(upto).or_insert(digest);
         let check_differs = shard
             .digest()

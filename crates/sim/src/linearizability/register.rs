@@ -198,15 +198,15 @@ mod tests {
     }
 
     fn run(keyspace: &mut ShardState, op: Op, stamp: u64) -> Answer {
-        let command = commands::by_name(op.name().as_bytes()).unwrap();
+        let command = engine::by_name(op.name().as_bytes()).unwrap();
         let mut words = vec![op.name().as_bytes().to_vec(), key_name(0)];
         words.extend(op.args());
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let stamp = base::Timestamp::from_millis(stamp);
         keyspace.set_stamp(stamp);
-        let meter = commands::Meter::default();
-        let context = commands::WriteContext::new(base::Db::default(), stamp, 0, &meter);
-        let reply = commands::apply(keyspace, command, &words, context).reply;
+        let meter = engine::Meter::default();
+        let context = engine::WriteContext::new(base::Db::default(), stamp, 0, &meter);
+        let reply = engine::apply(keyspace, command, &words, context).reply;
         Answer::of(&reply).unwrap()
     }
 }

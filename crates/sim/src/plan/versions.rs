@@ -6,39 +6,27 @@ use super::Plan;
 use crate::fault::{Death, DiskFate, Fault, Machines};
 use crate::network::Machine;
 
-pub(super) fn first_format() -> u32 {
-    Format::V1.number().into()
+pub(super) fn previous_format() -> u32 {
+    Format::OLDEST_SERVED.number().into()
 }
 
-/// [`Plan::newer`] and [`Plan::older_format`]. One run in five has older nodes of format 1 or 2, and one in ten each of formats 3 and 4.
+/// [`Plan::newer`]. Four runs in ten have nodes of the previous release.
 /// The first machine stays behind: once all nodes are newer, none of the older version may join.
-pub(super) fn of(seed: u64, has_transactions: bool) -> (Machines, u32) {
-    let draw_newer = |rng: &mut Rng| Machines(rng.draw() as u16 & !1);
-    let mut rng = Rng::of(seed, 4);
-    // These labels select none of the seeds that tests name for a bug.
-    let (mut of_format3, mut of_format4) = (Rng::of(seed, 1547), Rng::of(seed, 3758));
-    let newer = match rng.per_mille(200) {
-        true => draw_newer(&mut rng),
-        false if of_format3.per_mille(125) => {
-            return (draw_newer(&mut of_format3), Format::V3.number().into());
+pub(super) fn newer(seed: u64) -> Machines {
+    // Three draws, because tests name seeds that each of them has selected.
+    for (label, share) in [(4, 200), (1547, 125), (3758, 143)] {
+        let mut rng = Rng::of(seed, label);
+        if rng.per_mille(share) {
+            return Machines(rng.draw() as u16 & !1);
         }
-        false if of_format4.per_mille(143) => {
-            return (draw_newer(&mut of_format4), Format::V4.number().into());
-        }
-        false => Machines(0),
-    };
-    // Format 1 has no transactions across shards.
-    let format = match has_transactions || rng.per_mille(500) {
-        true => Format::V2,
-        false => Format::V1,
-    };
-    (newer, format.number().into())
+    }
+    Machines(0)
 }
 
-/// In half of the runs in formats 2 to 4, the older nodes restart one by one with the next version, so the format rises under load.
+/// In half of the runs with two versions, the older nodes restart one by one with the next version, so the format rises under load.
 pub(super) fn add_upgrade(plan: &mut Plan) {
     let mut rng = Rng::of(plan.seed, 14);
-    if !(Format::V2..Format::LATEST).contains(&plan.oldest_format()) || rng.per_mille(500) {
+    if plan.oldest_format() == Format::LATEST || rng.per_mille(500) {
         return;
     }
     let (begin, end) = plan.turmoil;

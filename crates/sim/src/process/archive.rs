@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use base::{ClusterId, Format, ShardId};
+use base::ShardId;
 use coordinator::Timers;
 use coordinator::archive::{self, Archive, ArchiveError, ArchiveHost, Objects, Result};
 use keyspace::LogPosition;
@@ -106,10 +106,6 @@ impl ArchiveHost for Port {
 
     fn archive(&self) -> Option<&Archive<Client>> {
         self.archive.as_deref()
-    }
-
-    fn cluster(&self) -> Option<(ClusterId, Format)> {
-        self.node.borrow().cluster
     }
 
     async fn read_log(

@@ -116,7 +116,7 @@ impl Process {
             return;
         };
         if request.pace != Pace::Blocking {
-            return self.spawn(async move { request.serve(&port).await });
+            return self.spawn(async move { coordinator::serve_call(request, &port).await });
         }
         let most = *self.chance.pick(&[5, 5, 3_000]);
         let takes = self.chance.millis(0, most);

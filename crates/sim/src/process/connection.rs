@@ -9,11 +9,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use base::Db;
-use commands::messages::Published;
-use commands::{Command, Reply, Role, Spec};
 use coordinator::acl::{Catalog, Users};
-use coordinator::searching::{Prepared, unprepared};
-use coordinator::{Batch, EarlyReads, Hold, LocalCall, Pool, Replicas, Round, Session, Taken};
+use coordinator::searching::Prepared;
+use coordinator::{
+    Batch, EarlyReads, HalfClosed, Hold, LocalCall, Pool, Replicas, Round, Session, Taken,
+};
+use engine::messages::Published;
+use engine::{Command, Reply, Role, Spec};
 
 use super::host::Port;
 use super::reads::Local;
@@ -36,7 +38,7 @@ pub(super) fn poll<T>(task: &mut Task<T>) -> Poll<T> {
 }
 
 fn must_prepare(session: &mut Session) -> bool {
-    !unprepared(session.queued_calls()).is_empty() && session.may_exec()
+    !session.unprepared_searches().is_empty() && session.may_exec()
 }
 
 pub(super) struct Connection {
@@ -46,6 +48,8 @@ pub(super) struct Connection {
     pub(super) input: Vec<Words>,
     taken: usize,
     taken_at: Duration,
+    /// The position of the first command that was taken at that time.
+    taken_from: usize,
     /// The replies so far.
     pub(super) output: Vec<Reply<'static>>,
     /// How many of them a client of the multi-key workload was sent.
@@ -83,6 +87,7 @@ impl Connection {
             input: Vec::new(),
             taken: 0,
             taken_at: Duration::ZERO,
+            taken_from: 0,
             output: Vec::new(),
             delivered: 0,
             is_closed: false,
@@ -98,6 +103,19 @@ impl Connection {
             is_over: Rc::default(),
             held_until: None,
         }
+    }
+
+    /// Handles the end of the client's input. As with TCP, the node cannot see whether the client still reads.
+    pub(super) fn end_input(&mut self, now: Duration, clients: &HalfClosed) {
+        self.is_closed = true;
+        let (waited, request) = match self.in_flight {
+            Some(_) => (
+                now.saturating_sub(self.taken_at),
+                &self.input[self.taken_from..self.taken],
+            ),
+            None => (Duration::ZERO, &[][..]),
+        };
+        self.session.note_end_of_input(waited, request, clients);
     }
 
     /// Makes all the progress that it can. Once every command has its reply, returns what to do with them.
@@ -171,7 +189,7 @@ impl Connection {
                 }
                 return Some(hold);
             }
-            self.taken_at = now;
+            (self.taken_at, self.taken_from) = (now, self.taken);
             let words = &self.input[self.taken];
             if self.session.queued().is_none() {
                 self.search = searching::begin(words, &self.port, local);
@@ -213,7 +231,7 @@ impl Connection {
         let preview = |test: &dyn Fn(&'static Command, &[&[u8]]) -> bool| {
             input[first..].iter().all(|words| {
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                commands::by_name(args[0]).is_some_and(|command| test(command, &args))
+                engine::by_name(args[0]).is_some_and(|command| test(command, &args))
             })
         };
         let early = EarlyReads::new(&self.port.read_indexes, &preview);
@@ -228,7 +246,7 @@ impl Connection {
                 let taken = match args[0] {
                     name if round.may_block()
                         && name != b"publish"
-                        && commands::by_name(name).is_none() =>
+                        && engine::by_name(name).is_none() =>
                     {
                         Taken::Later
                     }
@@ -260,7 +278,7 @@ impl Connection {
                         Taken::Reply(Reply::Ok)
                     }
                     name => {
-                        let command = commands::by_name(name).expect("clients send known commands");
+                        let command = engine::by_name(name).expect("clients send known commands");
                         let checked = command
                             .spec
                             .check(&args)

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
 use keyspace::ShardState;
-use node::dispatch::{Driver, Keyspaces, Storage};
-use node::transfer::{Input, Making};
-use node::wire::Parcel;
+use node::dispatch::{Driver, Input, Storage};
+use node::snapshot::Making;
+use node::tiering::Keyspaces;
+use node::wire::Envelope;
 use node::{ControlInput, FromPeer, Order, ReplayCost};
 use shard::{Shard, SnapshotMeta};
 use wal::testing::MemDisk;
@@ -126,9 +127,9 @@ impl Driver for SimDriver<'_> {
         self.process.wanted_snapshots.insert(shard);
     }
 
-    fn send(&mut self, parcel: Parcel) -> bool {
-        self.scene.network.traffic.count(&parcel);
-        self.survives(Effect::Sent) && self.process.peers.send(parcel)
+    fn send(&mut self, envelope: Envelope) -> bool {
+        self.scene.network.traffic.count(&envelope);
+        self.survives(Effect::Sent) && self.process.peers.send(envelope)
     }
 
     fn purge_log(&mut self, shard: ShardId, replica: ReplicaId, index: u64) {

@@ -10,12 +10,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::{NodeId, ShardId, SlotMap, Timestamp};
-use commands::cross;
 use coordinator::calls::{Endpoint, Link};
 use coordinator::read_index::ReadIndexes;
-use coordinator::{Batcher, Host, Timers};
+use coordinator::{Batcher, Host, Timers, TransactionHost};
+use engine::cross;
 use keyspace::{Settings, TransactionId};
-use node::{KnownSettings, Leave};
+use node::{Cancellation, KnownSettings};
 use shard::{Commands, Request, Response, Ticket};
 
 use super::calls::Wire;
@@ -29,8 +29,9 @@ pub(super) struct Queues {
     pub(super) requests: Vec<(ShardId, Request)>,
     pub(super) responses: BTreeMap<u64, Response>,
     pub(super) settings: Vec<Settings>,
-    pub(super) leaves: Vec<(ShardId, Leave)>,
+    pub(super) leaves: Vec<(ShardId, Cancellation)>,
     pub(super) proposals: Proposals,
+    pub(super) is_stopping: bool,
     tickets: u64,
     /// For the tickets of [`Port::blocking`]: the shard at which each waits now.
     waiting_at: BTreeMap<u64, ShardId>,
@@ -70,7 +71,7 @@ struct Waiting<'p> {
 
 impl Waiting<'_> {
     fn leave(&self, is_gone: bool) {
-        let leave = Leave {
+        let leave = Cancellation {
             ticket: self.ticket,
             is_gone,
         };
@@ -156,6 +157,10 @@ impl Timers for Port {
 }
 
 impl Host for Port {
+    fn is_stopping(&self) -> bool {
+        self.queues.borrow().is_stopping
+    }
+
     fn submit(&self, shard: ShardId, commands: Commands) -> impl Future<Output = Response> {
         self.send(shard, self.next_ticket(), commands)
     }
@@ -202,10 +207,6 @@ impl Host for Port {
         self.calls.broadcast(message)
     }
 
-    fn batcher(&self) -> &Batcher {
-        &self.batcher
-    }
-
     fn leader_link(&self, shard: ShardId) -> Option<(&Arc<Endpoint>, NodeId)> {
         let leader = *self.node.borrow().leaders.get(&shard)?;
         self.calls.reaches(leader).then_some((&self.calls, leader))
@@ -239,10 +240,6 @@ impl Host for Port {
         Some(&self.spare)
     }
 
-    fn contenders(&self) -> Option<&coordinator::Contenders> {
-        Some(&self.contenders)
-    }
-
     fn traced_client(&self) -> Option<usize> {
         self.work
     }
@@ -265,6 +262,10 @@ impl Host for Port {
             .push((client, commands.map(words).collect()));
     }
 
+    fn has_feature(&self, feature: base::Feature) -> bool {
+        self.known.format().has(feature)
+    }
+
     fn adopt_settings(&self, settings: Settings) {
         self.queues.borrow_mut().settings.push(settings);
     }
@@ -275,5 +276,15 @@ impl Host for Port {
 
     fn adopt_slots(&self, slots: &SlotMap) {
         self.known.slots.adopt(slots);
+    }
+}
+
+impl TransactionHost for Port {
+    fn batcher(&self) -> &Batcher {
+        &self.batcher
+    }
+
+    fn contenders(&self) -> Option<&coordinator::Contenders> {
+        Some(&self.contenders)
     }
 }

@@ -1,8 +1,9 @@
-//! The worker of a shard: a job takes simulated time, and runs at the end of it.
+//! The worker of a shard: a job waits for the node's [`JobGate`], takes simulated time, and runs at the end of that time.
 
 use std::time::Duration;
 
 use base::ShardId;
+use node::JobGate;
 use shard::Job;
 
 use super::Process;
@@ -12,6 +13,33 @@ use crate::scene::{Event, Scene};
 
 impl Process {
     pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
+        self.job_gate.enqueue(shard, scene.now());
+        self.try_start_job(shard, job, scene);
+    }
+
+    /// Schedules the end of the job, or its next attempt to start.
+    fn try_start_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
+        let usage = self.process_usage(scene);
+        let delay = if self.job_gate.try_start(shard, usage, scene.now()) {
+            self.job_time(&job, scene)
+        } else {
+            scene.note(|| format!("the job of shard {} waits for memory", shard.0));
+            JobGate::RETRY_INTERVAL
+        };
+        self.host(shard).job = Some(job);
+        let (machine, process) = (self.home.machine, self.home.process);
+        scene.after(
+            delay,
+            Event::Job {
+                machine,
+                process,
+                shard,
+            },
+        );
+    }
+
+    /// Draws the duration of a job that starts now, and injects the faults that go with it.
+    fn job_time(&mut self, job: &Job, scene: &mut Scene) -> Duration {
         let takes = match job {
             // A job that takes seconds would be a fault of the healthy machines.
             _ if self.settings.demands_progress || scene.is_in_disaster => {
@@ -36,16 +64,7 @@ impl Process {
         if matches!(job, Job::Apply(_)) && scene.has(Planted::ApplyBlocksConsensus) {
             self.paused = self.paused.max(takes);
         }
-        self.host(shard).job = Some(job);
-        let (machine, process) = (self.home.machine, self.home.process);
-        scene.after(
-            takes,
-            Event::Job {
-                machine,
-                process,
-                shard,
-            },
-        );
+        takes
     }
 
     /// Most applies are quick. A few take seconds while there are faults, and all do during the stall.
@@ -62,8 +81,14 @@ impl Process {
         }
     }
 
-    /// The job of a shard has taken its time.
-    pub fn end_job(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
+    /// Runs the job of a shard, whose time has passed, or tries again to start it.
+    pub fn advance_job(&mut self, shard: ShardId, clock: &MachineClock, scene: &mut Scene) {
+        if self.job_gate.waiting().any(|it| it == shard) {
+            let job = self.host(shard).job.take().expect("the job is queued");
+            self.try_start_job(shard, job, scene);
+            return self.work(clock, scene);
+        }
+        self.job_gate.finish(shard);
         let host = self.host(shard);
         if let Some(job) = host.job.take() {
             let is_trial = matches!(job, Job::Trial(_));

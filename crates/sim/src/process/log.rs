@@ -66,7 +66,7 @@ impl NodeLog {
 
     /// Ends the process, unless the disk is only full.
     pub fn fail(&mut self, failure: &WalError) {
-        if !matches!(failure, WalError::NoRoom { .. }) {
+        if !matches!(failure, WalError::NoSpace { .. }) {
             self.failed.get_or_insert_with(|| failure.to_string());
         }
     }
@@ -75,7 +75,7 @@ impl NodeLog {
         outcome.inspect_err(|failure| self.fail(failure)).ok()
     }
 
-    /// See [`node::Outside::append`].
+    /// See [`node::Environment::append`].
     ///
     /// # Errors
     /// As there.
@@ -95,7 +95,7 @@ impl NodeLog {
         ))
     }
 
-    /// See [`node::Outside::request_sync`].
+    /// See [`node::Environment::request_sync`].
     pub fn request_sync(&mut self) -> LogNumber {
         if self.planted == Some(Planted::ClampedCommit)
             && let Some((number, _)) = self.handed.back()

@@ -2,7 +2,7 @@
 
 use base::{NodeId, ShardId};
 use node::dispatch::{self, Driver};
-use node::wire::{Item, WaitNews, items};
+use node::wire::{Item, WaitUpdate, items};
 use node::{ControlInput, PeerInfo};
 use peer::Event as PeerEvent;
 
@@ -78,11 +78,13 @@ impl Process {
                 (Item::Inquiry { .. }, Some(Planted::LostInquiries))
                 | (Item::Chunk(_), Some(Planted::LostPieces)) => 0,
                 (Item::Forward { .. }, Some(Planted::RetriedForward)) => 2,
-                (Item::Waiting { news, .. }, Some(bug)) => match (WaitNews::decode(news), bug) {
-                    (Some(WaitNews::Accepted { .. }), Planted::RetriedTake) => 2,
-                    (Some(WaitNews::Called { .. }), Planted::LostCall) => 0,
-                    _ => 1,
-                },
+                (Item::Waiting { update, .. }, Some(bug)) => {
+                    match (WaitUpdate::decode(update), bug) {
+                        (Some(WaitUpdate::Accepted { .. }), Planted::RetriedTake) => 2,
+                        (Some(WaitUpdate::Called { .. }), Planted::LostCall) => 0,
+                        _ => 1,
+                    }
+                }
                 _ => 1,
             };
             for _ in 0..times {

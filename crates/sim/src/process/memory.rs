@@ -1,6 +1,7 @@
 //! Gives a process the plan's [`MemoryLimit`](crate::plan::MemoryLimit), and its spare memory.
 
 use base::Rng;
+use node::ProcessUsage;
 
 use super::Process;
 use crate::scene::Scene;
@@ -9,6 +10,8 @@ use crate::scene::Scene;
 const FREE_BYTES: [usize; 4] = [0, 300, 4 << 10, PLENTY_BYTES];
 const PLENTY_BYTES: usize = 1 << 40;
 const PERIOD_MS: u128 = 400;
+/// The process limit that the job gate sees with scarce memory. Its thresholds are far above the sizes of the simulated data.
+const GATE_LIMIT_BYTES: u64 = 1 << 30;
 
 impl Process {
     /// The resident memory and the process limit, which is 0 unless the plan has the guard.
@@ -31,6 +34,23 @@ impl Process {
                 false => PLENTY_BYTES,
             };
             self.front.port.spare.measured(0, 0, free_bytes);
+        }
+    }
+
+    /// The measurement for the job gate. With scarce memory it changes at random in each period, until the faults end.
+    pub(super) fn process_usage(&self, scene: &Scene) -> ProcessUsage {
+        if !self.settings.has_scarce_memory || scene.now() >= scene.faults_end {
+            return ProcessUsage::default();
+        }
+        let period = (scene.now().as_millis() / PERIOD_MS) as u64;
+        let mut rng = Rng::of(!self.identity().node.0, period);
+        let resident_bytes = rng.below(GATE_LIMIT_BYTES);
+        let overhead_bytes = resident_bytes / 4;
+        ProcessUsage {
+            limit_bytes: Some(GATE_LIMIT_BYTES),
+            resident_bytes,
+            overhead_bytes,
+            rise_bytes: *rng.pick(&[0, 0, overhead_bytes]),
         }
     }
 

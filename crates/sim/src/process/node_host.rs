@@ -100,6 +100,10 @@ impl NodeHost for Port {
         self.node.borrow().timeout
     }
 
+    fn cluster(&self) -> Option<(base::ClusterId, base::Format)> {
+        self.node.borrow().cluster
+    }
+
     fn fsync(&self) -> Fsync {
         self.node
             .borrow()

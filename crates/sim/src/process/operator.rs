@@ -136,7 +136,6 @@ impl Port {
                 followers: followers.into(),
             },
             on_disk,
-            voters: 0,
         };
         let copies = goal.wait(self, self.wire.sleep(WAIT_TIMEOUT)).await;
         self.report(move |scene| {

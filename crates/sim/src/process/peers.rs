@@ -154,9 +154,9 @@ impl Peers {
     }
 
     /// Sends a payload; whether it could be queued.
-    pub fn send(&mut self, mut parcel: node::wire::Parcel) -> bool {
+    pub fn send(&mut self, mut parcel: node::wire::Envelope) -> bool {
         parcel.join();
-        let node::wire::Parcel {
+        let node::wire::Envelope {
             to,
             mut payload,
             is_urgent,

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Feature, Rng, ShardId};
-use commands::Reply;
-use commands::messages::{ORDERED, Published};
+use base::{Rng, ShardId};
 use coordinator::message::TopicKind;
 use coordinator::pubsub::{self, Delivered, Table};
 use coordinator::{NodeHost, Refusal, Timers};
+use engine::Reply;
+use engine::messages::{ORDERED, Published};
 use keyspace::{Class, LOST};
-use node::wire::{Heard, Topics};
+use node::wire::{EventRef, Topics};
 use node::{Outputs, SharedInterest};
 
 use super::Process;
@@ -52,8 +52,7 @@ impl Process {
         for role in 0..4 {
             let (port, rng) = (self.front.port.clone(), Rng::of(self.chance.draw(), 150));
             self.spawn(async move {
-                while port.shard_count() == 0 || port.known.format().lacks(Feature::OrderedMessages)
-                {
+                while port.shard_count() == 0 {
                     port.sleep(Duration::from_millis(20)).await;
                 }
                 match role {
@@ -81,11 +80,11 @@ impl Process {
                     .await;
             });
         }
-        let remote = out.events.iter().map(|events| Heard::decode_all(events));
+        let remote = out.events.iter().map(|events| EventRef::decode_all(events));
         let local = out
             .notices
             .iter()
-            .map(|(_, all)| all.iter().map(Heard::of).collect());
+            .map(|(_, all)| all.iter().map(EventRef::of).collect());
         let ignores_gaps = scene.has(Planted::GapIgnored);
         let (connections, subscribers) = (
             &mut self.front.listeners.connections,
@@ -160,9 +159,8 @@ impl Port {
                     }
                     Table::encode(std::iter::once(all))
                 });
-                port.calls.tick_listeners(port.known.format(), || {
-                    (*wanted != [0; 2], !connections.is_empty())
-                });
+                port.calls
+                    .tick_listeners(|| (*wanted != [0; 2], !connections.is_empty()));
                 process.follow_subscribers();
             })
             .await;

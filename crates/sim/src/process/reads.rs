@@ -10,7 +10,6 @@ use keyspace::ShardState;
 
 use super::Process;
 use crate::clock::MachineClock;
-use crate::planted::Planted;
 use crate::scene::Scene;
 
 /// The clock of one read. A pending pause strikes after the first check of the lease.
@@ -77,10 +76,7 @@ impl Replicas for Local<'_> {
     }
 
     fn format(&self) -> Format {
-        match self.scene.has(Planted::UnorderedLibraries) {
-            true => Format::V1,
-            false => self.process.known.format(),
-        }
+        self.process.known.format()
     }
 
     fn leads(&self, shard: ShardId) -> bool {

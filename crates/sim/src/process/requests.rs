@@ -7,14 +7,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use base::{Db, ShardId, Timestamp};
-use commands::Reply;
-use commands::watch::{KILLED, KILLED_TRANSACTION, Question};
 use coordinator::Recovery;
 use coordinator::libraries::Repair;
 use coordinator::read_index::ReadIndexes;
-use coordinator::{Batcher, Freshness, Hold, Host, Pool, Replicas};
+use coordinator::{Batcher, Freshness, HalfClosed, Hold, Pool, Replicas, TransactionHost};
+use engine::Reply;
+use engine::watch::{KILLED, KILLED_TRANSACTION, Question};
 use keyspace::TransactionId;
-use node::Leave;
+use node::Cancellation;
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
 use super::Process;
@@ -49,6 +49,7 @@ pub struct FrontEnd {
     connections: BTreeMap<Caller, Connection>,
     pub(super) port: Port,
     pool: Pool,
+    half_closed: HalfClosed,
     pub(super) listeners: super::pubsub::Listeners,
     batcher: Task<!>,
     pub(super) changes: Vec<Task<Reply<'static>>>,
@@ -89,6 +90,7 @@ impl FrontEnd {
             connections: BTreeMap::new(),
             port,
             pool: Pool::default(),
+            half_closed: HalfClosed::default(),
             listeners: super::pubsub::Listeners::default(),
             changes: Vec::new(),
             repair: None,
@@ -128,11 +130,10 @@ impl FrontEnd {
         }
     }
 
-    /// A client closes its connection.
-    pub fn hang_up(&mut self, caller: Caller) {
+    /// A client closes its connection, or only its sending side. `now` is the time of the process's monotonic clock.
+    pub fn hang_up(&mut self, caller: Caller, now: Duration) {
         if let Some(connection) = self.connections.get_mut(&caller) {
-            connection.is_closed = true;
-            connection.session.hang_up.set();
+            connection.end_input(now, &self.half_closed);
         }
     }
 
@@ -223,7 +224,7 @@ impl Process {
             }
             return;
         };
-        self.inputs(shard).leaves.push(Leave {
+        self.inputs(shard).cancellations.push(Cancellation {
             ticket: Ticket(call as u64),
             is_gone: hangs_up,
         });
@@ -307,7 +308,7 @@ impl Process {
         if self.front.next_recovery <= now {
             self.front.next_recovery = now + Recovery::INTERVAL;
             let mut recovery = std::mem::take(&mut self.front.recovery);
-            if let Some(sweep) = recovery.look(&Local::new(self, clock, scene), now) {
+            if let Some(sweep) = recovery.inspect(&Local::new(self, clock, scene), now) {
                 let port = self.front.port.clone();
                 self.spawn(async move { sweep.run(&port).await });
             }
@@ -352,7 +353,7 @@ impl Process {
         drop(queues);
         let has_requests = !requests.is_empty() || !leaves.is_empty();
         for (shard, leave) in leaves {
-            self.inputs(shard).leaves.push(leave);
+            self.inputs(shard).cancellations.push(leave);
         }
         for (shard, mut request) in requests {
             if self.on_request(shard, &mut request, clock, scene) {
@@ -400,7 +401,14 @@ impl Process {
                 let record = &mut scene.pipelines[number];
                 let new = connection.output[record.replies.len()..].iter();
                 record.replies.extend(new.map(|reply| (at, reply.clone())));
-                hold == Hold::Release && record.replies.len() < record.commands.len()
+                let is_open = !connection.is_closed && record.replies.len() < record.commands.len();
+                let (hang_up, last) = (&connection.session.hang_up, connection.output.last());
+                if hang_up.is_late() {
+                    scene.note(|| format!("half-closed pipeline {number} ends with {last:?}"));
+                } else if hang_up.has_given_up() {
+                    scene.note(|| format!("abandoned pipeline {number} ends with {last:?}"));
+                }
+                hold == Hold::Release && is_open
             }
             (Caller::Work(number), Some(Hold::Release | Hold::Close)) => {
                 if connection.delivered < connection.output.len() {

@@ -2,12 +2,12 @@
 
 use std::convert::identity;
 
+use base::Rng;
 use base::layout::{Layout, Plain};
-use base::{Feature, Rng};
-use commands::searching::{Answer, Question, Request, SEARCH};
-use commands::{Reply, Role, Spec};
 use coordinator::searching::{Prepared, Searcher, Verb};
 use coordinator::{LocalCall, Replicas, refusals};
+use engine::searching::{Answer, Question, Request, SEARCH};
+use engine::{Reply, Role, Spec};
 use shard::{Commands, Refusal, Response};
 
 use super::connection::Task;
@@ -74,7 +74,7 @@ fn task<T: 'static>(
     refused: fn(Reply<'static>) -> T,
     run: impl AsyncFnOnce(Searcher<'_, Port>, &[&[u8]]) -> T + 'static,
 ) -> Task<T> {
-    let is_formed = local.shards() > 0 && port.known.format().has(Feature::Search);
+    let is_formed = local.shards() > 0;
     let (words, port, rng) = (words.clone(), port.clone(), Rng::new(local.random()));
     Box::pin(async move {
         if !is_formed {

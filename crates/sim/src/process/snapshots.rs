@@ -7,8 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ShardId;
+use node::dispatch::Input;
 use node::tiering::Tiering;
-use node::transfer::{Input, Settings, Transfers};
+use node::transfer::{Settings, Transfers};
 use node::{SnapshotFailure, SnapshotPolicy, SnapshotStep, Snapshotter};
 use wal::testing::MemDisk;
 use wal::{SnapshotReader, Snapshots};

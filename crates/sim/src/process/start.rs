@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{Incarnation, Lineage, NodeId, ReplicaId, Rng, ShardId};
-use commands::log::BatchHeader;
+use engine::log::BatchHeader;
+use node::UnsyncedMarker;
 use node::dispatch::Driver;
-use node::startup::{Dirs, OpenError, Recovered, UnsyncedMarker, recover};
+use node::startup::{Dirs, OpenError, Recovered, recover};
 use node::{ControlConfig, NodeMemory, Order, SnapshotPolicy, Supervisor};
 use wal::testing::MemDisk;
 use wal::{Body, Identity, Record, RunId, Wal};
@@ -147,7 +148,7 @@ impl Process {
         }
         let name = format!("m{}", home.machine.0);
         let config = ControlConfig {
-            local: meta::Founder {
+            local: cluster_map::Founder {
                 node: identity.node,
                 incarnation: identity.incarnation,
                 lineage: identity.lineage,
@@ -174,7 +175,7 @@ impl Process {
                 _ => ControlConfig::LISTENING,
             },
             seed: chance.draw(),
-            key: meta::ClusterKey {
+            key: cluster_map::ClusterKey {
                 bytes: [home.machine.0 | 0x80; 16],
             },
         };
@@ -250,6 +251,7 @@ impl Process {
             admin_answer: None,
             paused: Duration::ZERO,
             halted: None,
+            job_gate: node::JobGate::default(),
             opened: None,
             chance,
         };

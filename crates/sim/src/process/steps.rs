@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use base::{ShardId, varint};
-use commands::cross::Outcome;
-use commands::cross::commit::{Ballot, DONE, Run, Standing};
-use commands::cross::mark::MARK;
-use commands::cross::protocol::{HOLDING, PREPARE, ids, ids_argument};
-use commands::{Handler, Meter, ReadContext, Reply, log};
 use coordinator::{Freshness, Replicas};
+use engine::cross::Outcome;
+use engine::cross::commit::{Ballot, DONE, Run, Standing};
+use engine::cross::mark::MARK;
+use engine::cross::protocol::{HOLDING, PREPARE, ids, ids_argument};
+use engine::{Handler, Meter, ReadContext, Reply, log};
 use keyspace::ShardState;
 use shard::{Commands, Refusal, Request, Response, Ticket};
 
@@ -41,7 +41,7 @@ impl Process {
         let (command, db, args) = request.commands.call();
         let step = ProtocolStep::of(command);
         if scene.has(Planted::NewerLibrariesOverwritten)
-            && command.id == commands::libraries::GENERATION.id
+            && command.id == engine::libraries::GENERATION.id
         {
             request.commands = Commands::at_once(command, db, &args[..1]);
             return true;
@@ -235,9 +235,6 @@ impl Process {
                 let id = ids(response.commands.call().2[1]).next();
                 generations.extend(id.map(|id| ((shard, id), ballot.generation)));
             }
-        }
-        if step == ProtocolStep::Holding && scene.has(Planted::DecisionDroppedEarly) {
-            response.outcome = Ok(vec![Reply::Bulk(Vec::new().into())]);
         }
         if step == ProtocolStep::Accept && scene.has(Planted::AbortedAfterAccepted) {
             response.outcome = Err(Refusal::Unreachable);

@@ -7,7 +7,7 @@ use keyspace::{Class, Classes};
 use node::Outputs;
 
 use super::Process;
-use super::outside::SimOutside;
+use super::environment::SimEnvironment;
 use crate::clock::MachineClock;
 use crate::invariants::{minority, stable_leader};
 use crate::planted::Planted;
@@ -15,10 +15,10 @@ use crate::scene::Scene;
 
 impl Process {
     /// What this node tells of itself.
-    pub(super) fn status(&self) -> meta::NodeStatus {
+    pub(super) fn status(&self) -> cluster_map::NodeStatus {
         let replicas = self.shards.values().filter_map(|host| host.turn.status());
         let (resident, limit) = self.memory_bytes();
-        meta::NodeStatus {
+        cluster_map::NodeStatus {
             epoch: 0,
             incarnation: self.identity().incarnation,
             disk_free_bytes: 1 << 30,
@@ -47,12 +47,9 @@ impl Process {
         let term = host.turn.shard().map_or(0, shard::Shard::term);
         let pause_in_read = scene.pause_in_read(machine);
         if self.settings.has_pubsub {
-            if led.0 && self.known.format().lacks(base::Feature::OrderedMessages) {
-                scene.witness.pubsub.unordered_until = scene.now();
-            }
             (host.keyspace.events).want(Classes::default().with(Class::String));
         }
-        let mut outside = SimOutside {
+        let mut env = SimEnvironment {
             clock,
             clock_limits: self.clock_limits,
             now: scene.now(),
@@ -66,14 +63,14 @@ impl Process {
             interest: self.front.listeners.interest.get(),
             records: Vec::new(),
         };
-        if !host.turn.run(&mut host.inputs, &mut outside, &mut out) {
+        if !host.turn.run(&mut host.inputs, &mut env, &mut out) {
             self.due.remove(&shard);
         }
         match out.next_turn {
             Some(at) => self.next_turns.insert(shard, at),
             None => self.next_turns.remove(&shard),
         };
-        let (paused, records) = (outside.paused, outside.records);
+        let (paused, records) = (env.paused, env.records);
         if log.is_full() {
             self.was_full_at = Some(scene.now());
         }

@@ -49,7 +49,7 @@ impl Section {
     fn format(&self) -> Format {
         let name = self.creating()[0].trim_start_matches(['+', '(']);
         let name = name.split([' ', '|']).next().unwrap_or(name);
-        let command = commands::by_name(name.as_bytes());
+        let command = engine::by_name(name.as_bytes());
         command.expect("a template starts with a command").format()
     }
 
@@ -240,7 +240,7 @@ impl Generator {
             parts.extend(chosen.filter(|it| !it.is_empty()).map(|it| self.fill(it)));
         }
         let call = parts.join(" ");
-        debug_assert!(commands::by_name(&words(&call)[0]).is_some(), "{call}");
+        debug_assert!(engine::by_name(&words(&call)[0]).is_some(), "{call}");
         self.calls.insert(call.clone()).then_some(call)
     }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use base::{Db, Timestamp};
-use commands::{COMMANDS, Flags};
+use engine::{COMMANDS, Flags};
 
 use super::Request;
 use crate::clock::EPOCH_MILLIS;
@@ -33,7 +33,7 @@ fn every_read_succeeds_and_every_write_changes_a_key() {
             for request in &session.requests {
                 let words = request.commands().remove(0);
                 let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                let spec = &commands::by_name(args[0]).unwrap().spec;
+                let spec = &engine::by_name(args[0]).unwrap().spec;
                 let names = [spec.name, spec.check(&args).unwrap().name];
                 let is_wanted = names.iter().any(|name| missing.contains(name));
                 let before = is_wanted.then(|| model.content(time));

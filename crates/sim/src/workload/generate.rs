@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use base::{Format, Rng};
+use base::Rng;
 
 use super::{Bank, FLOOR, PlannedWork, Pool, Via, WIDTH, Work};
 use crate::network::Machine;
@@ -37,13 +37,7 @@ pub fn generate(plan: &Plan) -> Vec<PlannedWork> {
         Generator::queues,
     ];
     mix.extend(others.into_iter().filter(|_| rng.per_mille(500)));
-    // In format 2, a key that expired on a shard with a fast clock stays expired when it moves, while the keys that share its
-    // expiry may live on.
-    let expiry: fn(&mut Generator) -> Work =
-        match plan.resizes() && plan.oldest_format() < Format::V3 {
-            true => Generator::bank,
-            false => Generator::expiry,
-        };
+    let expiry: fn(&mut Generator) -> Work = Generator::expiry;
     let rare = [expiry, Generator::databases, Generator::budgets];
     let mut rare_rng = Rng::of(plan.seed, 63);
     mix.extend(rare.into_iter().filter(|_| rare_rng.per_mille(250)));

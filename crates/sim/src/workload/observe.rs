@@ -3,7 +3,7 @@
 use std::str::FromStr;
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 
 use super::search::UNKNOWN_INDEX;
 use super::{BUDGET, Bank, FAILURE, FLOOR, Pool, Via, Work, list};

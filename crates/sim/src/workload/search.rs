@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use commands::Reply;
+use engine::Reply;
 use serde::{Deserialize, Serialize};
 
 use super::{Bank, PREFIX, WIDTH, list};

@@ -154,10 +154,10 @@ impl World {
     pub(super) fn give_up(&mut self, call: usize) {
         let known = &self.history.calls[call];
         let machine = self.clients.machines[call];
-        let process = self.sites[machine.index()].process.as_mut();
+        let process = self.sites[machine.index()].process.as_ref();
         if known.op.waits().is_some()
             && known.outcome == Outcome::Unknown
-            && let Some(process) = &process
+            && let Some(process) = process
         {
             let gone = Event::Leave {
                 machine,
@@ -166,8 +166,8 @@ impl World {
                 hangs_up: true,
             };
             self.scene.after(Duration::ZERO, gone);
-        } else if let Some(process) = process {
-            process.front.hang_up(Caller::Call(call));
+        } else {
+            self.sites[machine.index()].hang_up(Caller::Call(call), self.scene.now());
         }
         self.answered(call, Outcome::Unknown);
     }

@@ -9,8 +9,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base::{Db, Feature, Rng, Timestamp};
-use commands::Reply;
+use base::{Db, Rng, Timestamp};
+use engine::Reply;
 use keyspace::ShardState;
 
 use super::World;
@@ -21,7 +21,6 @@ use crate::network::Machine;
 use crate::op::Words;
 use crate::pipeline::Record;
 use crate::plan::Disaster;
-use crate::planted::Planted;
 use crate::process::{Caller, Process};
 use crate::scene::Event;
 
@@ -63,13 +62,7 @@ impl World {
             disaster,
             Disaster::RevertedDisks | Disaster::OriginalsReturn
         );
-        let needed = match disaster {
-            Disaster::LostMajority => Feature::Recovery,
-            _ if reverts && self.scene.has(Planted::ArchiveIgnoresHistory) => Feature::Archive,
-            _ if reverts => Feature::HistoryHashes,
-            _ => Feature::Reconciliation,
-        };
-        if !self.has_feature(needed) || !reverts && self.replicated_shards(disaster).is_empty() {
+        if self.newest_map().is_none() || !reverts && self.replicated_shards(disaster).is_empty() {
             return Ok(None);
         }
         self.scene.note(|| format!("DISASTER {disaster:?}"));
@@ -119,10 +112,6 @@ impl World {
                 rng.millis(100, 300),
             );
         }
-    }
-
-    fn has_feature(&self, feature: Feature) -> bool {
-        self.newest_map().is_some_and(|it| it.format().has(feature))
     }
 
     fn any_machine(&self, rng: &mut Rng) -> Machine {

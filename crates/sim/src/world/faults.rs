@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::fault::RuleKind;
 use base::{NodeId, Prefix, ShardId};
-use meta::Role;
-use meta::{RuleChange, Workload};
+use cluster_map::Role;
+use cluster_map::{RuleChange, Workload};
 use node::AdminCommand;
 
 use super::World;
@@ -387,7 +387,7 @@ impl World {
                 .removals
                 .get(&replica.id())
                 .filter(|_| is_changing);
-            let stays = |member: &&&meta::Member| Some(&member.replica) != removed;
+            let stays = |member: &&&cluster_map::Member| Some(&member.replica) != removed;
             let staying = voters.iter().filter(stays).count();
             if !voters.is_empty()
                 && (kept.clone().count() * 2 <= voters.len()
@@ -495,5 +495,35 @@ impl World {
         }
         let machine = self.sites[at].machine;
         self.after_step(machine);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use wal::{Disk, DiskFile};
+
+    use super::*;
+    use crate::plan::Plan;
+
+    #[test]
+    fn a_pending_sync_failure_ends_with_the_faults() {
+        for heals in [false, true] {
+            let (machine, down) = (Machine(0), Duration::ZERO);
+            let plan = Plan {
+                faults: vec![(Duration::ZERO, Fault::SyncFails { machine, down })],
+                ..Plan::of(1)
+            };
+            let mut world = World::new(plan, None, false);
+            world.start(machine);
+            world.sites[0].disk.create_dir(Path::new("probe")).unwrap();
+            let file = world.sites[0].disk.create(Path::new("probe/file")).unwrap();
+            world.begin_fault(0);
+            if heals {
+                world.heal();
+            }
+            assert_eq!(file.sync().is_ok(), heals);
+        }
     }
 }

@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use base::{Format, ShardId};
-use meta::ClusterMap;
+use base::ShardId;
+use cluster_map::ClusterMap;
 
 use super::{Site, World};
 use crate::history::{Call, Outcome};
@@ -115,12 +115,7 @@ impl World {
         let since = scene.now().saturating_sub(POINT_WITHIN);
         let lacked_room = scene.no_room.is_some_and(|(_, last)| last >= since);
         let is_recent = scene.store.last_point >= Some(since);
-        let may_archive = |map: &ClusterMap| map.format().has(base::Feature::Archive);
-        if !self.plan.archive
-            || is_recent
-            || lacked_room
-            || !self.newest_map().is_some_and(may_archive)
-        {
+        if !self.plan.archive || is_recent || lacked_room || self.newest_map().is_none() {
             return Ok(());
         }
         let mut processes = self.sites.iter().filter_map(|it| it.process.as_ref());
@@ -203,7 +198,7 @@ impl World {
                     // A wiped node stays a member. If its successor was removed, no node may be left to take over its vote.
                     let entry = map.and_then(|it| it.nodes.get(&member.node));
                     let mut running = processes().map(|it| it.identity().node);
-                    if entry.is_some_and(|it| it.state == meta::NodeState::Member)
+                    if entry.is_some_and(|it| it.state == cluster_map::NodeState::Member)
                         && self
                             .sites
                             .iter()
@@ -270,9 +265,7 @@ impl World {
                     .nodes
                     .get(&process.identity().node)
                     .map(|entry| entry.state);
-                map.replicas > 1
-                    && map.format() >= Format::V2
-                    && state == Some(meta::NodeState::Member)
+                map.replicas > 1 && state == Some(cluster_map::NodeState::Member)
             })
         });
         members.count() >= 2
@@ -286,9 +279,9 @@ impl World {
         };
         let runs = |node| processes().any(|process| process.identity().node == node);
         let entries = map.nodes.iter();
-        let usable =
-            entries.filter(|(node, entry)| entry.state == meta::NodeState::Member && runs(**node));
-        let least = meta::wanted_voters(map.replicas, usable.count());
+        let usable = entries
+            .filter(|(node, entry)| entry.state == cluster_map::NodeState::Member && runs(**node));
+        let least = cluster_map::wanted_voters(map.replicas, usable.count());
         (least, map.wanted_voters())
     }
 

@@ -2,7 +2,7 @@
 //! policy allows that.
 
 use base::{Db, Timestamp};
-use commands::Reply;
+use engine::Reply;
 use keyspace::ShardState;
 
 use super::World;

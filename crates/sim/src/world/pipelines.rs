@@ -46,13 +46,12 @@ impl World {
         self.at(machine, Event::Readable(machine));
     }
 
-    /// A pipeline's client times out.
+    /// A pipeline's client closes its sending side. It still receives replies, which are checked like any others.
     pub(super) fn hang_up(&mut self, number: usize) {
         let pipeline = &self.plan.pipelines[number];
-        if let Some(process) = &mut self.sites[pipeline.machine.index()].process
-            && !self.scene.has(Planted::GhostWrite)
-        {
-            process.front.hang_up(Caller::Pipeline(number));
+        if !self.scene.has(Planted::GhostWrite) {
+            self.sites[pipeline.machine.index()]
+                .hang_up(Caller::Pipeline(number), self.scene.now());
         }
         // To a node that was paused, it looks like a client that sends and closes.
         let was_paused = self

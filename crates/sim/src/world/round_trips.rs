@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::ShardId;
-use commands::Reply;
+use engine::Reply;
 
 use super::{World, scale};
 use crate::invariants::{Invariant, Violation, violated};
@@ -24,8 +24,16 @@ impl Cluster {
     /// # Errors
     /// It did not form.
     pub fn new(nodes: u8, shards: u32) -> Result<Cluster, Violation> {
+        Cluster::with_round_trip(nodes, shards, ROUND_TRIP)
+    }
+
+    /// A cluster whose round trips take another time. [`Cluster::send`] and [`Cluster::repeat`] still count in units of 40 ms.
+    ///
+    /// # Errors
+    /// It did not form.
+    pub fn with_round_trip(nodes: u8, shards: u32, time: Duration) -> Result<Cluster, Violation> {
         let plan = Plan {
-            delay: (ROUND_TRIP / 2, ROUND_TRIP / 2),
+            delay: (time / 2, time / 2),
             slice_steps: None,
             ..scale::plan(nodes, nodes, shards, 1)
         };
@@ -91,6 +99,47 @@ impl Cluster {
             world.run_for(ROUND_TRIP)?;
         }
         Ok(counts)
+    }
+
+    /// Blocks the workers, sends one pipeline of `pushes` to machine 0, and has each worker repeat its pop until all jobs are taken.
+    /// Returns the log entries that the replicas have applied meanwhile.
+    ///
+    /// # Errors
+    /// A pop failed, jobs were left after a minute, or an invariant broke.
+    pub fn run_jobs(
+        &mut self,
+        pushes: &[Words],
+        workers: &[(Machine, Words)],
+    ) -> Result<u64, Violation> {
+        let world = &mut self.0;
+        let entries = |world: &World| -> u64 {
+            let processes = world.sites.iter().filter_map(|site| site.process.as_ref());
+            let replicas = processes.flat_map(|process| process.replicas());
+            replicas.map(|(shard, _)| shard.applied()).sum()
+        };
+        world.scene.pipelines = (0..=workers.len()).map(|_| Record::default()).collect();
+        for (number, (machine, pop)) in workers.iter().enumerate() {
+            submit(world, *machine, number, std::slice::from_ref(pop));
+        }
+        world.run_for(Duration::from_secs(1))?;
+        let (before, start, mut left) = (entries(world), world.scene.now(), pushes.len());
+        submit(world, Machine(0), workers.len(), pushes);
+        while left > 0 {
+            world.run_for(Duration::from_micros(500))?;
+            for (number, (machine, pop)) in workers.iter().enumerate() {
+                if let Some((_, reply)) = world.scene.pipelines[number].replies.pop() {
+                    if reply.is_error() {
+                        violated(Invariant::Liveness, format!("a pop got {reply:?}"))?;
+                    }
+                    left -= 1;
+                    submit(world, *machine, number, std::slice::from_ref(pop));
+                }
+            }
+            if world.scene.now() > start + Duration::from_mins(1) {
+                violated(Invariant::Liveness, format!("{left} jobs are left"))?;
+            }
+        }
+        Ok(entries(world) - before)
     }
 
     /// Sends the commands at once. Returns the whole round trips until the last reply, and the replies.

@@ -260,7 +260,7 @@ impl World {
             memberships.extend(leaders.map(|(replica, _)| replica.membership()));
             led.push(memberships.len() - before);
         }
-        let is_spread = |membership: &&meta::Membership| {
+        let is_spread = |membership: &&cluster_map::Membership| {
             let in_zone = |zone| {
                 membership
                     .voters()

@@ -5,10 +5,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{Format, NodeId, ShardId, SlotMap};
-use commands::cross::runs_script;
+use base::{NodeId, ShardId, SlotMap};
+use cluster_map::{ClusterMap, Work};
+use engine::cross::runs_script;
 use keyspace::ShardState;
-use meta::{ClusterMap, Work};
 use shard::{Priority, Shard};
 
 use super::{Site, World};
@@ -110,7 +110,7 @@ impl Shortages {
 
 /// The least shortage that stops a command, and its keys; none if it may need any shard.
 fn needs<'a>(args: &'a [&'a [u8]]) -> (Shortage, Vec<&'a [u8]>) {
-    let Some(command) = commands::by_name(args[0]).filter(|it| it.spec.check(args).is_ok()) else {
+    let Some(command) = engine::by_name(args[0]).filter(|it| it.spec.check(args).is_ok()) else {
         return (Shortage::Writes, Vec::new());
     };
     let positions = command.spec.key_positions(args);
@@ -298,10 +298,9 @@ fn can_recover(process: &Process, newest: &Shard) -> bool {
     let lacking = (own.committed() + 1..=newest.last_index())
         .filter(|index| *index > own.last_index() || term(own, *index) != term(newest, *index))
         .map(|index| Some(ENTRY_BYTES + newest.entry(index)?.1.len()));
-    let has_reserve = own.is_leader() || process.format() >= Format::V3;
     let fits =
         |bytes| process.log_has_room(MESSAGE_BYTES + bytes + RELEASE_BYTES, Priority::Recovery);
-    has_reserve && lacking.sum::<Option<usize>>().is_some_and(fits)
+    lacking.sum::<Option<usize>>().is_some_and(fits)
 }
 
 #[cfg(test)]

@@ -20,6 +20,10 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    pub(super) fn ended(&self) -> &[Record] {
+        &self.ended
+    }
+
     /// Returns false if the work must be skipped, because a log could not tell one of its writes from a pending one.
     pub(super) fn begin(&mut self, number: usize, work: &Work) -> bool {
         let Work::Table(session) = work else {

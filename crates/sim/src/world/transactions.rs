@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 
 use super::clients::PATIENCE;
 use super::{Calls, World};
@@ -31,6 +31,10 @@ pub(super) struct Transactions {
 }
 
 impl Transactions {
+    pub(super) fn history(&self) -> &[Transaction] {
+        &self.history
+    }
+
     pub(super) fn begin(&mut self, plan: &Plan, scene: &mut Scene) {
         for (number, planned) in plan.work.iter().enumerate() {
             let queue = self.planned.entry(planned.client).or_default();
@@ -96,9 +100,7 @@ impl World {
             return self.end_work(number);
         };
         (dialog.sent, dialog.replies) = (0, Vec::new());
-        if let Some(process) = &mut self.sites[machine.index()].process {
-            process.front.hang_up(Caller::Work(number));
-        }
+        self.sites[machine.index()].hang_up(Caller::Work(number), self.scene.now());
         self.scene.note(|| format!("work {number} is sent again"));
         self.send_work(number);
     }
@@ -140,9 +142,7 @@ impl World {
         let Some((machine, dialog)) = self.transactions.open.remove(&number) else {
             return;
         };
-        if let Some(process) = &mut self.sites[machine.index()].process {
-            process.front.hang_up(Caller::Work(number));
-        }
+        self.sites[machine.index()].hang_up(Caller::Work(number), self.scene.now());
         let work = &self.plan.work[number].work;
         let shown = || {
             let (client, called) = (dialog.client, dialog.called.as_secs_f64());

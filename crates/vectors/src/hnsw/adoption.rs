@@ -56,7 +56,7 @@ impl Hnsw {
             if from != to && link.level <= self.slot(from).level.min(self.slot(to).level) {
                 let targets = self.links.get(from, link.level);
                 if targets.len() < self.links.capacity(link.level) && !targets.contains(&to) {
-                    self.links.set(from, link.level, &[targets, &[to]].concat());
+                    self.links.push(from, link.level, to);
                 }
             }
         }

@@ -1,7 +1,11 @@
 //! The choice of links, for a new node and for one whose neighbours are condemned.
+//!
+//! The numbers of distances that these functions return include those that [diverse links](super::links) make unnecessary. So they do not
+//! depend on that cache.
 
 use super::walk::{Neighbour, Walk};
 use super::{Hnsw, Role, Slot};
+use crate::kernel;
 use crate::store::Store;
 
 /// The highest level. With the fewest links, one node in 2^24 reaches it.
@@ -63,7 +67,13 @@ impl Hnsw {
         let (mut spent, mut pruned) = (walk.spent, 0);
         for (level, mut candidates) in levels {
             candidates.retain(|it| it.node != node);
-            for target in select(store, &candidates, &[], self.parameters.links, &mut spent) {
+            for target in select(
+                store,
+                &candidates,
+                Known::default(),
+                self.parameters.links,
+                &mut spent,
+            ) {
                 spent += self.add_link(store, (node, target), level, &mut pruned);
                 spent += self.add_link(store, (target, node), level, &mut pruned);
             }
@@ -109,14 +119,25 @@ impl Hnsw {
         candidates.sort_unstable();
         candidates.dedup();
         let candidates = rank(store, node, &candidates, &mut spent);
+        let known = Known {
+            kept: &kept,
+            diverse: &[],
+        };
         let targets = select(
             store,
             &candidates,
-            &kept,
+            known,
             self.links.capacity(level),
             &mut spent,
         );
-        self.links.set(node, level, &targets);
+        // A new target was compared with the nearer ones only. So it is diverse if no diverse one is farther.
+        let diverse = self.links.diverse(node, level);
+        let last = targets.iter().rposition(|it| diverse.contains(it));
+        let is_diverse = |at: usize| match Some(at) > last {
+            true => !kept.contains(&targets[at]),
+            false => diverse.contains(&targets[at]),
+        };
+        self.links.set_marked(node, level, &targets, is_diverse);
         let mut pruned = 0;
         for target in targets.into_iter().filter(|target| !kept.contains(target)) {
             spent += self.add_link(store, (target, node), level, &mut pruned);
@@ -136,18 +157,25 @@ impl Hnsw {
         if targets.contains(&to) {
             return 0;
         }
-        let mut targets = [targets, &[to]].concat();
-        let mut spent = 0;
         let capacity = self.links.capacity(level);
-        if targets.len() > capacity {
-            let candidates = rank(store, from, &targets, &mut spent);
-            targets = match *pruned < PRUNING_DISTANCES {
-                true => select(store, &candidates, &[], capacity, &mut spent),
-                false => candidates[..capacity].iter().map(|it| it.node).collect(),
-            };
-            *pruned += spent;
+        if targets.len() < capacity {
+            self.links.push(from, level, to);
+            return 0;
         }
-        self.links.set(from, level, &targets);
+        let mut spent = 0;
+        let candidates = rank(store, from, &[targets, &[to]].concat(), &mut spent);
+        if *pruned < PRUNING_DISTANCES {
+            let known = Known {
+                kept: &[],
+                diverse: &self.links.diverse(from, level),
+            };
+            let targets = select(store, &candidates, known, capacity, &mut spent);
+            self.links.set_marked(from, level, &targets, |_| true);
+        } else {
+            let nearest = Vec::from_iter(candidates[..capacity].iter().map(|it| it.node));
+            self.links.set(from, level, &nearest);
+        }
+        *pruned += spent;
         spent
     }
 
@@ -160,33 +188,62 @@ impl Hnsw {
 /// The candidates in ascending order of their distance from the node.
 fn rank(store: &Store, node: u32, candidates: &[u32], spent: &mut usize) -> Vec<Neighbour> {
     *spent += candidates.len();
-    let neighbour = |&candidate: &u32| Neighbour::of(store, store.vector(node), candidate);
-    let mut ranked: Vec<_> = candidates.iter().map(neighbour).collect();
+    for &candidate in candidates {
+        kernel::prefetch_start(store.vector(candidate));
+    }
+    let distances = store.distances(store.vector(node), candidates.iter().copied());
+    let mut ranked = Vec::with_capacity(candidates.len());
+    ranked.extend(distances.map(|(node, distance)| Neighbour { distance, node }));
     ranked.sort_unstable();
     ranked
 }
 
-/// Selects up to `count` of the ranked candidates: those in `kept`, and those that are not closer to an
+/// The candidates of a selection that need fewer comparisons.
+#[derive(Clone, Copy, Default)]
+struct Known<'a> {
+    /// They are selected in any case.
+    kept: &'a [u32],
+    /// None of them excludes another.
+    diverse: &'a [u32],
+}
+
+/// Selects up to `count` of the ranked candidates: the kept ones, and those that are not closer to an
 /// earlier selected one than to the node (algorithm 4 of the paper).
 fn select(
     store: &Store,
     candidates: &[Neighbour],
-    kept: &[u32],
+    known: Known<'_>,
     count: usize,
     spent: &mut usize,
 ) -> Vec<u32> {
     let mut selected = Vec::with_capacity(count);
-    let mut free = count - kept.len();
-    for &Neighbour { node, distance } in candidates {
-        let is_closer = |&other: &u32| {
-            *spent += 1;
-            store.distance(store.vector(node), other) < distance
-        };
-        if kept.contains(&node) {
-            selected.push(node);
-        } else if free > 0 && !selected.iter().any(is_closer) {
-            selected.push(node);
+    // The position and vector of each selected candidate, and of those among them that are not diverse.
+    let (mut all, mut unmarked) = (Vec::with_capacity(count), Vec::with_capacity(count));
+    let mut free = count - known.kept.len();
+    let vectors = store.with_next(candidates.iter().map(|it| it.node));
+    for (&Neighbour { distance, .. }, (node, vector, mut next)) in candidates.iter().zip(vectors) {
+        let is_diverse = known.diverse.contains(&node);
+        if !known.kept.contains(&node) {
+            if free == 0 {
+                continue;
+            }
+            let others: &[(usize, &[f32])] = if is_diverse { &unmarked } else { &all };
+            let mut others = others.iter();
+            let closer =
+                others.find(|it| store.between(vector, it.1, std::mem::take(&mut next)) < distance);
+            *spent += closer.map_or(all.len(), |(at, _)| at + 1);
+            if closer.is_some() {
+                continue;
+            }
             free -= 1;
+        }
+        if !is_diverse {
+            unmarked.push((all.len(), vector));
+        }
+        all.push((all.len(), vector));
+        selected.push(node);
+        if selected.len() == count {
+            break;
         }
     }
     selected

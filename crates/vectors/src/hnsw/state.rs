@@ -95,7 +95,7 @@ impl Hnsw {
             }
         };
         // No walk reaches such a node, and the ids that it names may be in new use.
-        let is_cut_off = kind == CONDEMNED && matches!(self.sweep, Some(Sweep::Release));
+        let is_cut_off = kind == CONDEMNED && self.is_releasing();
         let next = if is_cut_off { id } else { slot.next };
         put_all(out, &[kind.into(), slot.level.into(), next]);
         for level in 0..=slot.level {

@@ -38,6 +38,11 @@ impl Hnsw {
         self.sweep.is_some()
     }
 
+    /// Whether the next step of the sweep changes the store.
+    pub(crate) fn is_releasing(&self) -> bool {
+        matches!(self.sweep, Some(Sweep::Release))
+    }
+
     /// Takes one step, given removed nodes. Returns its cost in distances, which is at least 1.
     pub(crate) fn sweep(&mut self, store: &mut Store) -> usize {
         let mut spent = 1;

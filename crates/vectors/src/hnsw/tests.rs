@@ -89,7 +89,7 @@ impl Fixture {
         let probe = self.vectors.probe(vector);
         let live = self.live.iter().filter(|&&(_, owner)| accepted(owner));
         let mut all: Vec<_> = live
-            .map(|&(id, owner)| (self.vectors.distance(&probe, id), owner))
+            .map(|&(id, owner)| (self.vectors.distance(&probe, id) as f32, owner))
             .collect();
         all.sort_unstable_by(|a, b| a.partial_cmp(b).unwrap());
         all
@@ -360,6 +360,102 @@ fn every_live_vector_is_reachable_after_every_step() {
             );
         }
         fixture.settle();
+    }
+}
+
+#[test]
+fn queries_and_changes_go_on_while_a_task_links() {
+    for seed in 0..12 {
+        let (mut fixture, mut task) = (Fixture::new(Metric::L2, SPARSE, seed), None);
+        for step in 0..600 {
+            let count = fixture.rng.index(6);
+            match fixture.rng.below(9) {
+                0 | 1 => fixture.add(count),
+                2 => _ = fixture.insert(&[count as f32; DIMENSIONS]),
+                3 => fixture.remove(if step % 200 > 170 { 10 * count } else { count }),
+                4 | 5 => {
+                    let new = fixture.vectors.link_by_task(count, 100 * count, count).1;
+                    assert!(task.is_none() || new.is_none());
+                    task = task.or(new);
+                }
+                // Some tasks are dropped, and some end early.
+                _ => {
+                    if let Some(task) = task.take().filter(|_| count > 0) {
+                        task.run(&|| count == 1);
+                    }
+                }
+            }
+            if !fixture.vectors.has_task() {
+                fixture.check();
+            }
+            let point = fixture.point();
+            let found = fixture.query(&point, usize::MAX, |_| true).0;
+            assert_eq!(found, fixture.scan(&point, |_| true), "seed {seed}");
+        }
+        drop(task);
+        fixture.remove(usize::MAX);
+        while fixture.vectors.backlog() > 0 {
+            fixture.vectors.link_by_task(100, 100, 0);
+        }
+        assert_eq!(fixture.vectors.memory_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_small_backlog_needs_no_task_and_a_task_that_yields_links_a_slice() {
+    let mut fixture = Fixture::new(Metric::L2, SPARSE, 1);
+    fixture.add(9);
+    assert!(fixture.vectors.link_by_task(100_000, 1, 10).1.is_none());
+    assert_eq!(fixture.vectors.backlog(), 0);
+    fixture.add(500);
+    let task = fixture.vectors.link_by_task(1000, 100_000, 10).1;
+    task.unwrap().run(&|| true);
+    let spent = fixture.vectors.link_by_task(0, 0, 0).0;
+    assert!((1000..2000).contains(&spent), "{spent}");
+}
+
+#[test]
+fn marks_of_diverse_links_change_neither_links_nor_costs() {
+    for (metric, links) in [
+        (Metric::L2, 2),
+        (Metric::InnerProduct, 4),
+        (Metric::Cosine, 17),
+    ] {
+        let graph = Some(Graph {
+            links,
+            ef_construction: 40,
+        });
+        let [mut marked, mut plain] = [(); 2].map(|()| Vectors::new(48, metric, graph, 1));
+        let (mut rng, mut live, mut marks) = (Rng::new(2), Vec::new(), 0);
+        for owner in 0..260 {
+            // Few values, so that some distances tie.
+            let point = [(); 48].map(|()| rng.below(3) as f32 - 1.0);
+            live.push(marked.insert(owner, &point));
+            plain.insert(owner, &point);
+            if owner > 100 && owner % 2 == 0 {
+                let id = live.swap_remove(rng.index(live.len()));
+                marked.remove(id);
+                plain.remove(id);
+            }
+            while marked.backlog() > 0 {
+                let graph = plain.graph.as_mut().unwrap();
+                for node in 0..graph.slots.len() as u32 {
+                    for level in 0..=graph.slot(node).level {
+                        if graph.is_node(node) && !graph.links.diverse(node, level).is_empty() {
+                            let targets = graph.links.get(node, level).to_vec();
+                            graph.links.set(node, level, &targets);
+                            marks += 1;
+                        }
+                    }
+                }
+                assert_eq!(marked.link(500), plain.link(500));
+            }
+        }
+        assert!(marks > 100);
+        assert_eq!(
+            saved(&marked, |_| {}).chunks(),
+            saved(&plain, |_| {}).chunks()
+        );
     }
 }
 

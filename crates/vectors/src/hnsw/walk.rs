@@ -1,19 +1,12 @@
-//! The search for the nodes nearest to a vector. Its memory is proportional to the nodes that it reaches.
+//! The search for the nodes nearest to a vector. In a large graph, its memory is proportional to the nodes that it reaches.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 
-use hashbrown::HashTable;
-use hashbrown::hash_table::Entry;
-
 use super::Hnsw;
+use super::seen::Seen;
 use crate::kernel;
 use crate::store::Store;
-
-/// A walk mostly waits for memory. So it prefetches this much of each vector of a batch,
-const FIRST_BYTES: usize = 128;
-/// and this much of the one that it compares next.
-const NEXT_BYTES: usize = 2048;
 
 /// A node and its distance from some vector. They are ordered by distance, then by node.
 #[derive(Clone, Copy, Debug)]
@@ -29,17 +22,24 @@ impl Neighbour {
             node,
         }
     }
+
+    /// An integer with the same order: that of [`f32::total_cmp`], then of the nodes. Comparing it takes no branch.
+    #[inline]
+    fn key(self) -> i64 {
+        let bits = self.distance.to_bits().cast_signed();
+        i64::from(bits ^ (bits >> 31 & i32::MAX)) << 32 | i64::from(self.node)
+    }
 }
 
 impl Ord for Neighbour {
+    #[inline]
     fn cmp(&self, other: &Neighbour) -> Ordering {
-        self.distance
-            .total_cmp(&other.distance)
-            .then(self.node.cmp(&other.node))
+        self.key().cmp(&other.key())
     }
 }
 
 impl PartialOrd for Neighbour {
+    #[inline]
     fn partial_cmp(&self, other: &Neighbour) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -69,8 +69,10 @@ pub(super) struct Walk<'a> {
     limit: usize,
     /// The most nodes whose links one search follows.
     expansions: usize,
-    seen: HashTable<u32>,
+    seen: Seen,
     frontier: BinaryHeap<Reverse<Neighbour>>,
+    /// The nodes of the batch.
+    nodes: Vec<u32>,
     batch: Vec<Unseen<'a>>,
 }
 
@@ -83,8 +85,9 @@ impl<'a> Walk<'a> {
             spent: 0,
             limit,
             expansions: usize::MAX,
-            seen: HashTable::with_capacity(graph.nodes.min(3072)),
+            seen: Seen::new(graph.slots.len()),
             frontier: BinaryHeap::with_capacity(128),
+            nodes: Vec::with_capacity(graph.links.capacity(0) + 1),
             batch: Vec::with_capacity(graph.links.capacity(0) + 1),
         }
     }
@@ -107,7 +110,10 @@ impl<'a> Walk<'a> {
         ef: usize,
     ) -> Vec<Neighbour> {
         let graph = self.graph;
-        self.search(start, level, ef, |node, _| graph.is_node(node))
+        let are_all_nodes = graph.condemned.is_empty();
+        self.search(start, level, ef, |node, _| {
+            are_all_nodes || graph.is_node(node)
+        })
     }
 
     /// The `ef` nearest nodes that count, in ascending order (algorithm 2 of the paper). The others only route.
@@ -124,7 +130,9 @@ impl<'a> Walk<'a> {
         };
         self.seen.clear();
         self.frontier.clear();
-        self.see(start.node);
+        self.nodes.clear();
+        self.nodes.push(start.node);
+        self.seen.retain_new(&mut self.nodes);
         self.frontier.push(Reverse(start));
         if counts(start.node, &mut self.spent) {
             best.push(start);
@@ -139,57 +147,49 @@ impl<'a> Walk<'a> {
             self.batch_unseen(nearest.node, level);
             self.spent += self.batch.len();
             for (at, &Unseen { node, vector, .. }) in self.batch.iter().enumerate() {
-                if let Some(next) = self.batch.get(at + 1) {
-                    kernel::prefetch(next.vector, NEXT_BYTES);
-                }
-                let distance = self.store.between(self.vector, vector);
+                let next = self.batch.get(at + 1).map_or(&[][..], |it| it.vector);
+                let distance = self.store.between(self.vector, vector, next);
                 let neighbour = Neighbour { distance, node };
                 if is_beyond(&best, neighbour) {
                     continue;
                 }
                 self.frontier.push(Reverse(neighbour));
-                if counts(node, &mut self.spent) {
+                self.graph.links.prefetch(node);
+                kernel::prefetch(self.graph.slots.get(node));
+                if !counts(node, &mut self.spent) {
+                    continue;
+                }
+                if best.len() < ef {
                     best.push(neighbour);
-                    if best.len() > ef {
-                        best.pop();
-                    }
+                } else if let Some(mut worst) = best.peek_mut() {
+                    *worst = neighbour;
                 }
             }
         }
-        best.into_sorted_vec()
+        let mut best = best.into_vec();
+        best.sort_unstable();
+        best
     }
 
     /// Collects the next nodes before any is compared. Each step to their vectors is a loop of its own, so that its cache misses overlap.
     fn batch_unseen(&mut self, node: u32, level: u8) {
         let graph = self.graph;
         let ring = (level == 0).then(|| graph.slot(node).next);
+        self.nodes.clear();
+        self.nodes.extend_from_slice(graph.links.get(node, level));
+        self.nodes.extend(ring);
+        self.seen.retain_new(&mut self.nodes);
         self.batch.clear();
-        for node in graph.links.get(node, level).iter().copied().chain(ring) {
-            if self.see(node) {
-                let (row, vector) = (0, &[]);
-                self.batch.push(Unseen { node, row, vector });
-            }
-        }
-        for it in &mut self.batch {
-            it.row = self.store.row(it.node);
-        }
+        self.batch.extend(self.nodes.iter().map(|&node| Unseen {
+            node,
+            row: self.store.row(node),
+            vector: &[],
+        }));
         for it in &mut self.batch {
             it.vector = self.store.vector_in(it.row);
         }
         for it in &self.batch {
-            kernel::prefetch(it.vector, FIRST_BYTES);
-        }
-    }
-
-    /// Returns whether the node is new to this search.
-    fn see(&mut self, node: u32) -> bool {
-        let hash = |&node: &u32| u64::from(node).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        match self.seen.entry(hash(&node), |&other| other == node, hash) {
-            Entry::Occupied(_) => false,
-            Entry::Vacant(entry) => {
-                entry.insert(node);
-                true
-            }
+            kernel::prefetch_start(it.vector);
         }
     }
 }

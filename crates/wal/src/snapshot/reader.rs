@@ -16,7 +16,7 @@ pub struct SnapshotReader<D: Disk> {
     file: D::File,
     seed: u32,
     length: u64,
-    /// What all that was written must come to.
+    /// The expected checksum of all data.
     crc: u32,
     /// The next chunk in order, and the checksum of those before it.
     next: u64,
@@ -94,7 +94,7 @@ impl<D: Disk> SnapshotReader<D> {
         })
     }
 
-    /// The number of bytes that were written to it.
+    /// The size of the snapshot's data.
     pub fn length(&self) -> u64 {
         self.length
     }
@@ -104,7 +104,7 @@ impl<D: Disk> SnapshotReader<D> {
         self.crc
     }
 
-    /// The value segments that it names. A reader from [`Snapshots::read`](crate::Snapshots::read) pins them.
+    /// The value segments that the snapshot refers to. A reader from [`Snapshots::read`](crate::Snapshots::read) pins them.
     pub fn segments(&self) -> &[SegmentRef] {
         &self.segments
     }
@@ -143,8 +143,7 @@ impl<D: Disk> SnapshotReader<D> {
         Ok(bytes)
     }
 
-    /// The next chunk; `None` after the last, which is only said when all of them together are what
-    /// was written.
+    /// The next chunk; `None` after the last, once the checksum of all chunks is verified.
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Io`].

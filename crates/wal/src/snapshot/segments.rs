@@ -1,4 +1,4 @@
-//! The value segments that a snapshot names, and the pins that keep them from being deleted.
+//! The value segments that a snapshot refers to, and the pins that keep them from being deleted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,9 +22,9 @@ pub(super) const LIST_BYTES_MAX: u64 = 64 << 20;
 /// empty list takes no bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentRef {
-    /// Its name on every node.
+    /// The segment's id, which is the same on every node.
     pub id: u64,
-    /// Its length.
+    /// The length of the file.
     pub bytes: u64,
     /// The CRC-32C of the whole file.
     pub checksum: u32,
@@ -60,10 +60,10 @@ pub(super) fn decode(bytes: &[u8], seed: u32) -> Option<Vec<SegmentRef>> {
 
 pub(super) type List = Arc<Vec<SegmentRef>>;
 
-/// The lists that are in use. Its lock is never held during I/O.
+/// The segment lists that are in use. Their lock is never held during I/O.
 #[derive(Default)]
 pub(super) struct Pins {
-    /// A name has several while it is unknown which file a power cut would leave under it.
+    /// A snapshot has several lists while it is unknown which file a power cut would leave under its name.
     pub(super) files: BTreeMap<SnapshotId, Vec<List>>,
     pub(super) readers: Vec<Weak<Vec<SegmentRef>>>,
 }
@@ -80,7 +80,7 @@ impl Pins {
         self.add_file(id, list);
     }
 
-    /// A file that was published under that name since then keeps its list.
+    /// Unpins the `removed` lists. A file that was published under that name since then keeps its list.
     pub(super) fn remove_file(&mut self, id: SnapshotId, removed: &[List]) {
         for list in self.files.remove(&id).unwrap_or_default() {
             if !removed.iter().any(|it| Arc::ptr_eq(it, &list)) {

@@ -13,7 +13,7 @@ use super::{
 use crate::segment::temporary;
 use crate::{Disk, DiskFile};
 
-/// How much may be on its way to the disk at once: a sync of the log meanwhile waits behind it.
+/// The most unsynced bytes of a snapshot, because a concurrent sync of the log waits behind them.
 const SYNC_BYTES: u64 = 4 << 20;
 
 /// A snapshot that is being written. Dropped without [`SnapshotWriter::finish`] or
@@ -26,10 +26,10 @@ pub struct SnapshotWriter<D: Disk> {
     file: D::File,
     chunk: Vec<u8>,
     seed: u32,
-    /// Of the chunk that is being filled.
+    /// The number of the chunk that is being filled.
     number: u64,
     length: u64,
-    /// Of all that was written.
+    /// The checksum of all data so far.
     crc: u32,
     /// Where in the file the next chunk goes.
     offset: u64,
@@ -54,7 +54,7 @@ impl<D: Disk> SnapshotWriter<D> {
         let file = disk.create(&temporary).map_err(io("create"))?;
         let header = Header(id);
         if let Err(error) = file.write_at(&header.encode(), 0) {
-            // The error that counts is the first.
+            // The write error is returned, even if the removal fails too.
             drop(disk.remove(&temporary));
             return Err(io("write")(error));
         }
@@ -76,7 +76,7 @@ impl<D: Disk> SnapshotWriter<D> {
         })
     }
 
-    /// Sets the value segments that it names. They must be durable when it is published, which pins them.
+    /// Sets the value segments that the snapshot refers to. They must be durable when it is published, which pins them.
     pub fn set_segments(&mut self, segments: Vec<SegmentRef>) {
         self.segments = segments.into();
     }
@@ -84,7 +84,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// Appends bytes.
     ///
     /// # Errors
-    /// [`SnapshotError::NoRoom`], [`SnapshotError::Io`]. Abandon it then.
+    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`]. Abandon the writer then.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         self.length += bytes.len() as u64;
         self.crc = crc32c::crc32c_append(self.crc, bytes);
@@ -118,26 +118,25 @@ impl<D: Disk> SnapshotWriter<D> {
         Ok(())
     }
 
-    /// Makes the file durable and gives it its name; the number of bytes that were written to it. Put
-    /// the marker ([`crate::Body::Snapshot`]) into the log after this. On an error the unfinished
-    /// file is removed.
+    /// Makes the file durable and gives it its name. Returns the size of the data. Put the marker ([`crate::Body::Snapshot`]) into the log
+    /// after this. On an error the unfinished file is removed.
     ///
     /// # Errors
-    /// [`SnapshotError::NoRoom`], [`SnapshotError::Io`].
+    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
     pub fn finish(self) -> Result<u64, SnapshotError> {
         self.seal()?.publish()
     }
 
-    /// Completes the file and makes it durable, still under its temporary name: what it holds can be
-    /// read and judged before anybody else finds it. On an error the unfinished file is removed.
+    /// Completes the file and makes it durable, still under its temporary name, so that it can be verified before it becomes visible. On
+    /// an error the unfinished file is removed.
     ///
     /// # Errors
-    /// [`SnapshotError::NoRoom`], [`SnapshotError::Io`].
+    /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`].
     pub fn seal(mut self) -> Result<SealedSnapshot<D>, SnapshotError> {
         match self.complete() {
             Ok(()) => Ok(SealedSnapshot { writer: self }),
             Err(error) => {
-                // The first error counts; if this fails as well, the next opening removes it.
+                // The first error is returned. If the removal fails as well, the next opening removes the file.
                 self.abandon().ok();
                 Err(error)
             }
@@ -182,7 +181,7 @@ pub struct SealedSnapshot<D: Disk> {
 }
 
 impl<D: Disk> SealedSnapshot<D> {
-    /// Opens it for reading, as [`Snapshots::read`](crate::Snapshots::read) does a published one.
+    /// Opens the snapshot for reading, as [`Snapshots::read`](crate::Snapshots::read) does a published one.
     ///
     /// # Errors
     /// [`SnapshotError::Corrupt`], [`SnapshotError::Io`].
@@ -191,8 +190,8 @@ impl<D: Disk> SealedSnapshot<D> {
         SnapshotReader::open(&*writer.disk, temporary(&writer.path), writer.id)
     }
 
-    /// Gives the file its name, durably; the number of bytes that were written to it. On an error the
-    /// file is removed, as far as it still has its temporary name.
+    /// Gives the file its name, durably. Returns the size of the data. On an error the file is removed, if it still has its temporary
+    /// name.
     ///
     /// # Errors
     /// [`SnapshotError::Io`]: whether it has its name is unknown until a restart.
@@ -213,7 +212,7 @@ impl<D: Disk> SealedSnapshot<D> {
             .rename(&temporary, path)
             .map_err(|e| SnapshotError::io("rename", &temporary, e));
         if let Err(error) = renamed {
-            // The first error counts; if this fails as well, the next opening removes it.
+            // The first error is returned. If the removal fails as well, the next opening removes the file.
             self.abandon().ok();
             return Err(error);
         }

@@ -1,4 +1,4 @@
-//! What the fuzz target `log_decoder` and the corpus test run.
+//! The checks that the fuzz target `log_decoder` and the corpus test run.
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
@@ -8,11 +8,11 @@ use base::{ReplicaId, ShardId};
 use crate::testing::MemDisk;
 use crate::{Body, Disk, Options, Record, Wal};
 
-/// Feeds bytes to the decoder of records, and a log that was damaged as the bytes say to recovery.
+/// Feeds bytes to the decoder of records, and recovers a log with damage that the bytes describe.
 ///
 /// # Panics
-/// When a record does not read back as it was written, when recovery invents or reorders one, or when a
-/// log that was recovered once is not recovered the same again.
+/// When a record does not read back as it was written, when recovery invents or reorders one, or when a log that was recovered once is not
+/// recovered the same again.
 pub fn check_log_decoder(data: &[u8]) {
     check_records(data);
     check_damage(data);
@@ -30,7 +30,7 @@ fn check_records(mut data: &[u8]) {
 
 const DIR: &str = "log";
 
-/// The first byte says how many records there are; then come damages of 4 bytes each: where, what.
+/// The first byte is the number of records. Each further group of 4 bytes gives the kind, offset and value of one damage.
 fn check_damage(data: &[u8]) {
     let Some((&count, damages)) = data.split_first() else {
         return;

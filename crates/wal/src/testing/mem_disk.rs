@@ -9,11 +9,11 @@ use base::Rng;
 
 use crate::{Disk, DiskFile};
 
-/// What a disk writes as a whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// A disk in memory. It knows what was synced, file by file and folder by folder, and
-/// [`MemDisk::crash`] takes back what was not, as a power cut may.
+/// A disk in memory. It tracks the synced state of each file and directory, and [`MemDisk::crash`] undoes unsynced changes, as a power cut
+/// may.
 #[derive(Debug, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<State>>,
@@ -36,7 +36,7 @@ pub enum Operation {
     Create,
     /// Writing to a file, or changing its length.
     Write,
-    /// Syncing a file or a folder.
+    /// Syncing a file or a directory.
     Sync,
     /// Reading from a file.
     Read,
@@ -44,29 +44,29 @@ pub enum Operation {
     Name,
 }
 
-/// A failure to come.
+/// A failure to inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// Of which operation.
+    /// The kind of operation that fails.
     pub operation: Operation,
-    /// How many of them succeed before.
+    /// The number of such operations that succeed first.
     pub after: u64,
-    /// As what it shows. A write that fails as full or otherwise has written nothing. A sync that
-    /// fails has lost what was pending: it can be read, yet a later sync does not make it durable.
+    /// The error to return. A failed write has written nothing. A failed sync has lost the pending data: it can still be read, but a later
+    /// sync does not make it durable.
     pub kind: io::ErrorKind,
 }
 
 #[derive(Clone, Debug, Default)]
 struct State {
     inodes: Vec<Inode>,
-    /// What the names stand for now, and durably.
+    /// The inode of each path: now, and durably.
     names: BTreeMap<PathBuf, usize>,
     durable_names: BTreeMap<PathBuf, usize>,
     /// Changes of names that are not durable, oldest first; each takes effect as a whole.
     pending_names: Vec<Vec<(PathBuf, Option<usize>)>>,
     dirs: BTreeSet<PathBuf>,
     faults: Vec<Fault>,
-    /// What all files may take; without a limit if `None`.
+    /// The capacity of the disk; unlimited if `None`.
     size: Option<u64>,
     boot: u64,
     counts: BTreeMap<Operation, u64>,
@@ -86,15 +86,15 @@ impl MemDisk {
         MemDisk::default()
     }
 
-    /// An equal disk of its own.
+    /// An independent copy of this disk.
     pub fn duplicate(&self) -> MemDisk {
         MemDisk {
             state: Arc::new(Mutex::new(self.lock().clone())),
         }
     }
 
-    /// Cuts the power. Of what was not synced, each sector and each change of a name is kept or lost
-    /// as the seed will have it; files that are open are useless from now on. Pending faults are gone.
+    /// Simulates a power cut. The seed decides which unsynced sectors and name changes survive. Open files become unusable, and pending
+    /// faults are cleared.
     pub fn crash(&self, seed: u64) {
         let mut random = Rng::new(seed);
         let state = &mut *self.lock();
@@ -126,23 +126,23 @@ impl MemDisk {
         state.faults.clear();
     }
 
-    /// Lets an operation fail.
+    /// Schedules the failure of an operation.
     pub fn inject(&self, fault: Fault) {
         self.lock().faults.push(fault);
     }
 
-    /// Failures that were to come do not.
+    /// Cancels all scheduled failures.
     pub fn clear_faults(&self) {
         self.lock().faults.clear();
     }
 
-    /// How many bytes files may still grow by; `None` for as many as they like.
+    /// Sets the free space; `None` for unlimited.
     pub fn set_free_bytes(&self, free: Option<u64>) {
         let mut state = self.lock();
         state.size = free.map(|free| free + state.used());
     }
 
-    /// How many bytes all files may take; `None` for as many as they like.
+    /// Sets the capacity; `None` for unlimited.
     pub fn set_size(&self, size: Option<u64>) {
         self.lock().size = size;
     }
@@ -155,7 +155,7 @@ impl MemDisk {
     /// The contents of a file.
     ///
     /// # Panics
-    /// If there is none of that name; so do the following.
+    /// If the file does not exist, as do the following methods.
     pub fn contents(&self, path: &Path) -> Vec<u8> {
         let state = self.lock();
         state.inodes[state.names[path]].now.clone()
@@ -185,7 +185,7 @@ impl MemDisk {
         state.durable_names.insert(path.to_owned(), inode);
     }
 
-    /// Inverts the bits of `mask` in a byte of a file, durably, as rot does.
+    /// Inverts the bits of `mask` in a byte of a file, durably, like bit rot.
     pub fn flip(&self, path: &Path, offset: usize, mask: u8) {
         let mut state = self.lock();
         let number = state.names[path];
@@ -202,7 +202,7 @@ impl MemDisk {
 }
 
 impl Inode {
-    /// Keeps what is durable and the dirty sectors that `keep` chooses.
+    /// Keeps the durable data and the dirty sectors that `keep` chooses.
     fn settle(&mut self, mut keep: impl FnMut() -> bool) {
         let mut settled = self.durable.clone();
         if self.now.len() != settled.len() && keep() {

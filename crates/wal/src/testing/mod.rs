@@ -1,5 +1,4 @@
-//! For tests, the simulator and the fuzzer: a disk in memory that loses power and fails on command.
-//! Never part of what ships.
+//! For tests, the simulator and the fuzzer: a disk in memory that loses power and fails on command. It is not part of the released binary.
 
 mod fuzz;
 mod mem_disk;

@@ -1,9 +1,9 @@
-//! The few entries that keep the oldest segment, written again at the end of the log.
+//! Relocates the few entries that pin the oldest segment to the end of the log.
 //!
-//! No snapshot has an entry that is not committed, and full logs may be what keeps it from being committed: replicas whose log has
-//! no room do not take it. Once it stands at the end, the oldest segment can go.
+//! A snapshot cannot cover an uncommitted entry, and full logs may be the reason that it is not committed, because replicas without log
+//! space do not accept it. Once the entry is at the end of the log, the oldest segment can be removed.
 //!
-//! A replica's entries from some index on, written again in their order, void themselves: a replay comes to the same log.
+//! Rewriting a replica's entries from some index on, in order, replaces them with themselves, so a replay yields the same log.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -18,35 +18,35 @@ use crate::segment::SegmentHeader;
 use crate::stock::Stock;
 use crate::{Disk, StoredEntry, WalError};
 
-/// More than this is not worth while: a snapshot can have most of it.
+/// Relocating more than this is not worthwhile, because a snapshot can cover most of it.
 const MOST_BYTES: u64 = 16 << 20;
 
-/// Entries on their way from the oldest segment to the end of the log; see [`Wal::carry`].
+/// Entries that are being relocated from the oldest segment to the end of the log; see [`Wal::carry`].
 pub struct Carry<D: Disk> {
     stock: Arc<Stock<D>>,
     segments: Vec<SegmentHeader>,
-    /// What was read ends there.
+    /// The position up to which the log has been read.
     read_upto: LogPosition,
     end: LogPosition,
-    /// Empty once it is too much.
+    /// The entries to relocate. Cleared once they exceed [`MOST_BYTES`].
     replicas: BTreeMap<(ShardId, ReplicaId), Needed>,
     bytes: u64,
 }
 
 #[derive(Default)]
 struct Needed {
-    /// The last entry that is not.
+    /// The last index that is no longer needed.
     purged: u64,
-    /// They follow each other from there.
+    /// The consecutive entries after `purged`.
     entries: Vec<StoredEntry>,
 }
 
 impl<D: Disk> Carry<D> {
-    /// Reads what there was when this was made. It may take as long as reading the whole log does, and needs no hold of the
+    /// Reads the entries that existed when this value was created. It may take as long as reading the whole log, and does not lock the
     /// [`Wal`].
     ///
     /// # Errors
-    /// [`WalError`] where the log cannot be read.
+    /// [`WalError`] if the log cannot be read.
     pub fn read(&mut self) -> Result<(), WalError> {
         if self.replicas.is_empty() {
             return Ok(());
@@ -108,8 +108,8 @@ impl Needed {
 }
 
 impl<D: Disk> Wal<D> {
-    /// What keeps the oldest segment, to be written again at the end: [`Carry::read`] first, on any thread, then
-    /// [`Wal::carry_over`]. For a log that is full. `None` if nothing keeps that segment or it is the only one.
+    /// Prepares the relocation of the entries that pin the oldest segment of a full log. Call [`Carry::read`] on any thread, then
+    /// [`Wal::carry_over`]. Returns `None` if no entry pins that segment, or it is the only one.
     pub fn carry(&self) -> Option<Carry<D>> {
         let pinning = self.ledger.pinning();
         if pinning.is_empty() {
@@ -133,8 +133,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Writes them, with what has come since, if there is room in the segment in use; whether it did. Once that is synced,
-    /// [`Wal::upkeep`] lets the oldest segment go.
+    /// Appends the relocated entries, including those added since, if they fit into the current segment. Returns whether it did. Once that
+    /// is synced, [`Wal::upkeep`] removes the oldest segment.
     ///
     /// # Errors
     /// Those of [`Wal::append`], and [`WalError`] where the log cannot be read.
@@ -147,7 +147,7 @@ impl<D: Disk> Wal<D> {
         for (&(shard, replica), needed) in &carry.replicas {
             let first = needed.entries.first();
             if first.is_some_and(|first| first.index != needed.purged + 1) {
-                // For all that the ledger knows those before it are in the oldest segment, which would stay.
+                // The ledger would still count the earlier entries as part of the oldest segment, so that segment would stay.
                 return Ok(false);
             }
             for entry in &needed.entries {

@@ -1,6 +1,6 @@
 // A command line that prints replies as redis-cli does. Each line is one request.
 
-import { attempt } from '../api.js';
+import { send } from '../api.js';
 import { ask } from '../dialog.js';
 import { button, form, h, patch } from '../dom.js';
 import { decode, show, splitWords } from '../text.js';
@@ -47,7 +47,7 @@ async function run(line) {
   output.scrollTop = output.scrollHeight;
   try {
     const words = splitWords(line);
-    const [reply] = await attempt([words], db, undefined, cancel.signal);
+    const [reply] = await send('pipeline', [words], { db, signal: cancel.signal, touches: true });
     if (reply instanceof Error) throw reply;
     if (decode(words[0]).toLowerCase() === 'select') db = Number(decode(words[1]));
     const text = REPORTS.test(line) && reply instanceof Uint8Array ? decode(reply) : render(reply);

@@ -9,7 +9,7 @@ import { keyLink } from './keys.js';
 
 /** @import { Reply } from '../api.js' */
 /** @typedef {{ id: string, info: Record<string, Reply> }} Index The id is its name as a byte string. */
-/** @typedef {{ ids: string[], described: Index[], failure?: Error }} Indexes */
+/** @typedef {{ ids: string[], described: Index[], failure?: Error, unlisted: boolean }} Indexes `unlisted` means that FT._LIST is denied. */
 
 /** FT.INFO asks every shard, so only this many indexes and the chosen one are described. */
 const DESCRIBED_MAX = 50;
@@ -20,14 +20,29 @@ const LISTED_MAX = 20;
 export function indexSource(chosen) {
   /** @type {Error | undefined} Further attempts would fill the ACL log. */
   let denial;
+  /** Likewise. */
+  let unlisted = false;
+  let lastChosen = '';
+  /** @returns {Promise<string[]>} */
+  async function list() {
+    try {
+      if (!unlisted) return (await call(['FT._LIST'], 0, POLL_TIMEOUT_MS)).map(toByteString).sort();
+    } catch (error) {
+      if (!isDenied(error)) throw error;
+      unlisted = true;
+    }
+    return chosen() ? [chosen()] : [];
+  }
   return new Source('the indexes', async () => {
-    /** @type {string[]} */
-    const ids = (await call(['FT._LIST'], 0, POLL_TIMEOUT_MS)).map(toByteString).sort();
+    const ids = await list();
+    // A typed name may be that of the only index that is denied.
+    if (unlisted && lastChosen !== chosen()) denial = undefined;
+    lastChosen = chosen();
     const wanted = denial ? [] : ids.filter((id, at) => at < DESCRIBED_MAX || id === chosen());
     const replies = await attempt(wanted.map((id) => ['FT.INFO', fromByteString(id)]), 0, POLL_TIMEOUT_MS);
     denial ??= replies.find(isDenied);
     const described = wanted.flatMap((id, at) => (replies[at] instanceof Error ? [] : [{ id, info: record(replies[at]) }]));
-    return { ids, described, failure: denial ?? replies.find((reply) => reply instanceof Error) };
+    return { ids, described, unlisted, failure: denial ?? replies.find((reply) => reply instanceof Error) };
   }, 2000);
 }
 
@@ -59,13 +74,14 @@ function failures({ info }) {
 }
 
 /** @type {(indexes: Indexes, choose: (id: string) => void) => HTMLElement} */
-export function indexCard({ ids, described, failure }, choose) {
+export function indexCard({ ids, described, failure, unlisted }, choose) {
   const aside = !failure && described.length < ids.length && `${described.length} of ${integer(ids.length)}; choose another to see it`;
   /** @param {Index} index */
   const definition = ({ info }) => record(info.index_definition);
   return card('Indexes', aside,
+    unlisted && h('p', 'padded muted', 'Type the name of an index above. Listing them needs the permission ft._list.'),
     failure && h('div', 'padded', notice(`Cannot describe all indexes: ${failure.message}`, isDenied(failure) ? 'info' : 'bad')),
-    (!failure || described.length > 0) && wideTable(described, 'There is no index that you may read. FT.CREATE defines one.', [
+    (!(failure || unlisted) || described.length > 0) && wideTable(described, 'There is no index that you may read. FT.CREATE defines one.', [
       ['Name', (index) => h('div', '', button(showName(index.info.index_name), () => choose(index.id), 'link'),
         h('p', 'detail', definition(index).key_type)), 'mono wrap'],
       ['Prefixes', (index) => lines(definition(index).prefixes, (prefix) => (prefix.length ? showName(prefix, 60) : h('span', 'muted', 'all keys'))), 'mono wrap'],

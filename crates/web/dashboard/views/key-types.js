@@ -1,12 +1,13 @@
-// The commands that read and edit each type of value. A write keeps TTLs, and returns 0 or null if it changed nothing.
+// The commands that read and edit each type of value. A write keeps TTLs. One that adds or removes returns 0 if it changed nothing.
 
-import { call, isDenied, pairs } from '../api.js';
+import { pairs } from '../api.js';
 import { badge } from '../dom.js';
 import { decode, encode } from '../text.js';
 import { PAGE, byId, byOffset } from './pager.js';
 import { fieldsCell } from './value.js';
 
 /** @import { Command, Reply } from '../api.js' */
+/** @import { Check } from '../save.js' */
 /** @typedef {Uint8Array} Bytes */
 /** @typedef {Bytes[]} Row */
 /**
@@ -16,7 +17,7 @@ import { fieldsCell } from './value.js';
  * @property {string} unit What the length counts.
  * @property {string[]} inputs What a new element consists of.
  * @property {(key: Bytes, inputs: Row) => Command} add
- * @property {(key: Bytes, inputs: Row) => Command} [insert] For an existing key, where `add` would overwrite an element.
+ * @property {(key: Bytes, inputs: Row) => Command} [taken] Counts the elements that `add` would overwrite.
  * @property {Elements} [elements]
  * @property {string} [info] The command that returns its properties, if its elements cannot be listed.
  */
@@ -27,37 +28,12 @@ import { fieldsCell } from './value.js';
  * @property {(reply: Reply, cursor: string) => [rows: Row[], next: string]} page
  * @property {(key: Bytes, rows: Row[]) => Command} [ttls] Reads the TTL of each row, in seconds.
  * @property {(row: Row) => Node} [cell] Draws the second column, if that is not a single value.
- * @property {(key: Bytes, row: Row) => Command} remove
- * @property {(key: Bytes, row: Row, value: Bytes) => Command} [edit] Changes the last column.
+ * @property {(key: Bytes, row: Row) => Command[]} remove
+ * @property {{ get: string, set: (key: Bytes, name: Bytes, value: Bytes) => Command }} [edit] Reads and writes the second column.
+ * @property {string} [shifted] If rows are known only by their positions, the error once their page has changed.
  */
-
-// Indexes shift when other clients push or pop, so a list is changed only if the element is still in its place.
-const LIST_SET = `if redis.call('LINDEX', KEYS[1], ARGV[1]) ~= ARGV[2] then
-  return redis.error_reply('ERR the list has changed; reload it')
-end
-redis.call('LSET', KEYS[1], ARGV[1], ARGV[3])`;
-const LIST_EDIT = `${LIST_SET} return 1`;
-const LIST_REMOVE = `${LIST_SET} return redis.call('LREM', KEYS[1], 1, ARGV[3])`;
-const tombstone = () => crypto.getRandomValues(new Uint8Array(16));
 
 const ARRAY_INDEX_MAX = String(2n ** 64n - 2n);
-const ARRAY_INSERT = `if redis.call('EXISTS', KEYS[1]) == 0 then return end
-return redis.call('ARGET', KEYS[1], ARGV[1]) and 0 or redis.call('ARSET', KEYS[1], ARGV[1], ARGV[2])`;
-const ARRAY_EDIT = "return redis.call('ARGET', KEYS[1], ARGV[1]) and redis.call('ARSET', KEYS[1], ARGV[1], ARGV[2]) and 1";
-
-const CALL_IF = "if redis.call('EXISTS', KEYS[1]) == tonumber(ARGV[1]) then return redis.pcall(ARGV[2], KEYS[1], unpack(ARGV, 3)) end";
-
-/**
- * Runs a command if the existence of its key is as expected, and otherwise returns null. Atomic if the user may run EVAL.
- * @type {(expected: { exists: boolean }, command: Command, db: number) => Promise<Reply>}
- */
-export function callIf({ exists }, command, db) {
-  const [name, key, ...rest] = command;
-  return call(['EVAL', CALL_IF, 1, key, Number(exists), name, ...rest], db).catch(async (error) => {
-    if (!isDenied(error)) throw error;
-    return Boolean(await call(['EXISTS', key], db)) === exists ? call(command, db) : null;
-  });
-}
 
 /** @type {Record<string, KeyType>} */
 export const KEY_TYPES = {
@@ -72,8 +48,8 @@ export const KEY_TYPES = {
       read: (key, cursor) => ['HSCAN', key, cursor, 'COUNT', PAGE],
       page: ([next, items]) => [pairs(items), decode(next)],
       ttls: (key, rows) => ['HTTL', key, 'FIELDS', rows.length, ...rows.map(([field]) => field)],
-      edit: (key, [field], value) => ['HSETEX', key, 'FXX', 'KEEPTTL', 'FIELDS', 1, field, value],
-      remove: (key, [field]) => ['HDEL', key, field],
+      edit: { get: 'HGET', set: (key, field, value) => ['HSETEX', key, 'FXX', 'KEEPTTL', 'FIELDS', 1, field, value] },
+      remove: (key, [field]) => [['HDEL', key, field]],
     },
   },
   list: {
@@ -86,8 +62,12 @@ export const KEY_TYPES = {
       read: (key, cursor) => ['LRANGE', key, cursor, Number(cursor) + PAGE],
       page: (/** @type {Bytes[]} */ items, cursor) =>
         byOffset(items.map((item, index) => [encode(String(Number(cursor) + index)), item]), cursor),
-      edit: (key, row, value) => ['EVAL', LIST_EDIT, 1, key, ...row, value],
-      remove: (key, row) => ['EVAL', LIST_REMOVE, 1, key, ...row, tombstone()],
+      edit: { get: 'LINDEX', set: (key, index, value) => ['LSET', key, index, value] },
+      shifted: 'Not saved: the list has changed, so this index may now hold another element.',
+      remove(key, [index]) {
+        const tombstone = crypto.getRandomValues(new Uint8Array(16));
+        return [['LSET', key, index, tombstone], ['LREM', key, 1, tombstone]];
+      },
     },
   },
   set: {
@@ -99,7 +79,7 @@ export const KEY_TYPES = {
       columns: ['Member'],
       read: (key, cursor) => ['SSCAN', key, cursor, 'COUNT', PAGE],
       page: (/** @type {[Bytes, Bytes[]]} */ [next, items]) => [items.map((item) => [item]), decode(next)],
-      remove: (key, [member]) => ['SREM', key, member],
+      remove: (key, [member]) => [['SREM', key, member]],
     },
   },
   zset: {
@@ -111,8 +91,8 @@ export const KEY_TYPES = {
       columns: ['Member', 'Score'],
       read: (key, cursor) => ['ZRANGE', key, cursor, Number(cursor) + PAGE, 'WITHSCORES'],
       page: (items, cursor) => byOffset(pairs(items), cursor),
-      edit: (key, [member], score) => ['ZADD', key, 'XX', 'CH', score, member],
-      remove: (key, [member]) => ['ZREM', key, member],
+      edit: { get: 'ZSCORE', set: (key, member, score) => ['ZADD', key, 'XX', score, member] },
+      remove: (key, [member]) => [['ZREM', key, member]],
     },
   },
   stream: {
@@ -125,7 +105,7 @@ export const KEY_TYPES = {
       read: (key, cursor) => ['XREVRANGE', key, cursor === '0' ? '+' : cursor, '-', 'COUNT', PAGE + 1],
       page: (/** @type {[Bytes, Bytes[]][]} */ entries) => byId(entries.map((entry) => entry.flat())),
       cell: ([, ...fields]) => fieldsCell(fields),
-      remove: (key, [id]) => ['XDEL', key, id],
+      remove: (key, [id]) => [['XDEL', key, id]],
     },
   },
   array: {
@@ -133,14 +113,14 @@ export const KEY_TYPES = {
     unit: 'element',
     inputs: ['Index', 'Value'],
     add: (key, inputs) => ['ARSET', key, ...inputs],
-    insert: (key, inputs) => ['EVAL', ARRAY_INSERT, 1, key, ...inputs],
+    taken: (key, [index]) => ['AROP', key, index, index, 'USED'],
     elements: {
       columns: ['Index', 'Value'],
       read: (key, cursor) => ['ARSCAN', key, cursor, ARRAY_INDEX_MAX, 'LIMIT', PAGE + 1],
       page: (/** @type {[bigint | string | Bytes, Bytes][]} */ items) =>
         byId(items.map(([index, value]) => [index instanceof Uint8Array ? index : encode(String(index)), value])),
-      edit: (key, [index], value) => ['EVAL', ARRAY_EDIT, 1, key, index, value],
-      remove: (key, [index]) => ['ARDEL', key, index],
+      edit: { get: 'ARGET', set: (key, index, value) => ['ARSET', key, index, value] },
+      remove: (key, [index]) => [['ARDEL', key, index]],
     },
   },
   'ReJSON-RL': { label: 'json', unit: 'document', inputs: ['Value'], add: (key, [value]) => ['JSON.SET', key, '$', value, 'NX'] },
@@ -157,3 +137,16 @@ export const KEY_TYPES = {
 /** @param {string} name The reply of TYPE. */
 export const typeLabel = (name) => KEY_TYPES[name]?.label ?? name;
 export const typeBadge = (name = '?') => badge(typeLabel(name), `type ${typeLabel(name)}`);
+
+/**
+ * That a key has this reply of TYPE.
+ * @type {(key: Bytes, name: string) => Check}
+ */
+export function hasType(key, name) {
+  /** @param {string} found */
+  function explain(found) {
+    if (name === 'none') return new Error('A key of this name exists.');
+    return new Error(`Not saved: the key ${found === 'none' ? 'no longer exists' : `now has the type ${typeLabel(found)}`}.`);
+  }
+  return { read: ['TYPE', key], expected: name, explain };
+}

@@ -4,10 +4,11 @@ import { attempt } from '../api.js';
 import { ask, bytesField } from '../dialog.js';
 import { button, form, h, select } from '../dom.js';
 import { KeyScan } from '../key-scan.js';
+import { save } from '../save.js';
 import { decode, encode, escapeBytes, fromByteString, showName, toByteString, unescapeBytes } from '../text.js';
 import { KeyPanel, elementField } from './key.js';
 import { KeyList } from './key-list.js';
-import { KEY_TYPES, callIf, typeLabel } from './key-types.js';
+import { KEY_TYPES, hasType, typeLabel } from './key-types.js';
 
 /** The range of the setting `databases`. */
 const [DATABASES_MIN, DATABASES_MAX] = [16, 256];
@@ -51,7 +52,7 @@ function create(db, onCreated) {
   ask({ title: 'New key', body: [name.element, h('label', '', 'Type', type), inputs], verb: 'Create' }, async () => {
     const key = name.read();
     const command = KEY_TYPES[type.value].add(key, fields.map((field) => field.read()));
-    if (!(await callIf({ exists: false }, command, db))) throw new Error('A key of this name exists.');
+    await save({ db, key, checks: [hasType(key, 'none')], writes: [command] });
     onCreated(key);
   });
 }

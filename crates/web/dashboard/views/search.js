@@ -1,9 +1,9 @@
 // Runs a query on a search index, and shows its matches a page at a time.
 
 import { call } from '../api.js';
-import { card, form, h, notice, patch, wideTable } from '../dom.js';
+import { card, form, h, notice, patch, select, wideTable } from '../dom.js';
 import { plural } from '../format.js';
-import { decode, encode, fromByteString, showName, splitWords } from '../text.js';
+import { decode, encode, fromByteString, showName, splitWords, toByteString } from '../text.js';
 import { indexCard, indexSource } from './indexes.js';
 import { keyLink } from './keys.js';
 import { pager } from './pager.js';
@@ -19,14 +19,17 @@ const JSON_NULL = encode('null');
 let chosen = '';
 const query = h('input', { class: 'grow mono', 'aria-label': 'Query', placeholder: 'Query, such as river @year:[1980 2000]', spellcheck: 'false' });
 const options = h('input', { class: 'grow mono', 'aria-label': 'Options', placeholder: 'Options, such as SORTBY year', spellcheck: 'false' });
+const dialect = select('Dialect', [['', 'Default dialect'], ['1', 'Dialect 1'], ['2', 'Dialect 2 (vectors)'], ['3', 'Dialect 3']]);
+/** Replaces the list of indexes for a user who may not list them. */
+const typedIndex = h('input', { class: 'mono', 'aria-label': 'Index', placeholder: 'Index', spellcheck: 'false', required: true });
 const results = h('div');
 
 /** @param {string} line */
 function parseOptions(line) {
   const words = splitWords(line.trim());
   // Without numbers after it, "limit" is the name of a field.
-  if (/(^| )(LIMIT \d+ \d+|WITHSORTKEYS)( |$)/i.test(words.map(decode).join(' '))) {
-    throw new Error('This page cannot show a search with LIMIT or WITHSORTKEYS. Run it in the console.');
+  if (/(^| )(LIMIT \d+ \d+|WITHPAYLOADS|WITHSORTKEYS)( |$)/i.test(words.map(decode).join(' '))) {
+    throw new Error('This page cannot show a search with LIMIT, WITHPAYLOADS or WITHSORTKEYS. Run it in the console.');
   }
   return words;
 }
@@ -47,10 +50,10 @@ async function run() {
   // A slower, earlier search then fills an element that is no longer shown.
   results.replaceChildren(card(title, h('span', 'mono', showName(index)), body));
   try {
-    const words = parseOptions(options.value);
+    const words = [...(dialect.value ? ['DIALECT', dialect.value] : []), ...parseOptions(options.value)];
     body.replaceChildren(await pager(
       async (offset) => {
-        const reply = await call(['FT.SEARCH', index, text, 'WITHSCORES', 'LIMIT', offset, PAGE_HITS, 'DIALECT', 2, ...words]);
+        const reply = await call(['FT.SEARCH', index, text, 'WITHSCORES', 'LIMIT', offset, PAGE_HITS, ...words]);
         const [total, next] = [Number(reply[0]), Number(offset) + PAGE_HITS];
         patch(title, plural(total, 'matching document'));
         return [hitsOf(reply), next < total ? String(next) : '0'];
@@ -69,7 +72,7 @@ async function run() {
 export function search() {
   const source = indexSource(() => chosen);
   const [index, list] = [h('select', { 'aria-label': 'Index' }), h('div')];
-  const controls = form('row controls', run, index, query, options, h('button', 'primary', 'Run'));
+  const controls = form('row controls', run, index, query, options, dialect, h('button', 'primary', 'Run'));
   const above = h('div', 'stack');
   /** @param {string} id */
   function choose(id) {
@@ -77,15 +80,21 @@ export function search() {
     source.expire();
     query.focus();
   }
+  typedIndex.onchange = () => {
+    chosen = toByteString(encode(typedIndex.value));
+    source.expire();
+  };
   index.onchange = () => choose(index.value);
   function draw() {
     const ids = source.value?.ids ?? [];
-    if (ids.length && !ids.includes(chosen)) chosen = ids[0];
+    const unlisted = source.value?.unlisted;
+    if (unlisted) index.replaceWith(typedIndex);
+    else if (ids.length && !ids.includes(chosen)) chosen = ids[0];
     patch(index, ...ids.map((id) => h('option', { value: id }, showName(fromByteString(id), 40))));
     if (index.value !== chosen) index.value = chosen;
-    if (!ids.length) above.replaceChildren();
+    if (!ids.length && !unlisted) above.replaceChildren();
     else if (!above.hasChildNodes()) above.append(controls, results);
-    patch(list, source.value && indexCard(source.value, choose));
+    patch(list, source.value && indexCard(source.value, unlisted ? () => query.focus() : choose));
   }
   return { element: h('div', 'stack search', above, list), sources: [source], draw };
 }

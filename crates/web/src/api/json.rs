@@ -44,7 +44,12 @@ impl Iterator for Pieces {
     type Item = Result<Vec<u8>, Unfit>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let mut out = Vec::new();
+        if self.is_done {
+            return None;
+        }
+        let rest_bytes =
+            self.replies.len() - self.at + self.string.as_ref().map_or(0, |it| it.0.len());
+        let mut out = Vec::with_capacity(rest_bytes.min(PIECE_BYTES) + 32);
         while !self.is_done && out.len() < PIECE_BYTES {
             match self.string.take() {
                 Some((rest, form)) => self.continue_string(rest, form, &mut out),
@@ -116,6 +121,12 @@ impl Pieces {
                 } else {
                     b"\""
                 });
+                if form == Form::Text && frame.content.len() <= PIECE_BYTES {
+                    escape(frame.content, out);
+                    out.push(b'"');
+                    self.end_value(out);
+                    return Ok(());
+                }
                 let end = self.at - b"\r\n".len();
                 self.string = Some((end - frame.content.len()..end, form));
                 return Ok(());
@@ -131,12 +142,9 @@ impl Pieces {
         let mut part = &self.replies[rest.start..rest.end.min(rest.start + PIECE_BYTES)];
         if form == Form::Text {
             // The cut may be inside a character.
-            let text = part.utf8_chunks().next().map_or("", |it| it.valid());
-            let quote = out.len();
-            serde_json::to_writer(&mut *out, text).expect("a vector takes any text");
-            out.pop();
-            out.remove(quote);
-            part = text.as_bytes();
+            let len = str::from_utf8(part).map_or_else(|error| error.valid_up_to(), str::len);
+            part = &part[..len];
+            escape(part, out);
         } else {
             out.extend_from_slice(BASE64_STANDARD.encode(part).as_bytes());
         }
@@ -170,6 +178,19 @@ impl Pieces {
             out.push(if self.is_done { b']' } else { b',' });
         }
     }
+}
+
+/// Appends valid UTF-8 as the content of a JSON string.
+fn escape(text: &[u8], out: &mut Vec<u8>) {
+    // Without an early exit, the test becomes vector instructions.
+    let is_special = |byte: &u8| (*byte < 0x20) | (*byte == b'"') | (*byte == b'\\');
+    if !text.iter().fold(false, |found, it| found | is_special(it)) {
+        return out.extend_from_slice(text);
+    }
+    let (text, quote) = (str::from_utf8(text).expect("it was checked"), out.len());
+    serde_json::to_writer(&mut *out, text).expect("a vector takes any text");
+    out.pop();
+    out.remove(quote);
 }
 
 #[cfg(test)]

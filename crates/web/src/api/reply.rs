@@ -63,6 +63,7 @@ pub(super) fn transaction(mut replies: Bytes, encoding: Encoding) -> Result<Resp
                 return pipeline(replies, encoding);
             }
             Kind::Aggregate { .. } => return pipeline(rest, encoding),
+            Kind::Null => return super::save::aborted(encoding),
             _ => replies = rest,
         }
     }

@@ -8,15 +8,19 @@ use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::save;
 use crate::failure::Failure;
 
 const COMMANDS_MAX: usize = 100_000;
+const CHECKS_MAX: usize = 8;
 /// Of one command. Each takes far more memory than the two bytes that it may have in JSON.
 const ARGUMENTS_MAX: usize = 4_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Single,
+    /// One command, of whose reply only the digest is returned.
+    Digest,
     Pipeline,
     /// The commands end with `EXEC`; `MULTI` is left to the caller.
     Transaction,
@@ -27,6 +31,17 @@ pub(super) enum Kind {
 pub(super) struct Commands {
     pub(super) kind: Kind,
     pub(super) resp: Vec<u8>,
+    pub(super) save: Option<Save>,
+}
+
+/// The condition of a transaction from [`save::PATH`].
+#[derive(Debug)]
+pub(super) struct Save {
+    pub(super) key: Vec<u8>,
+    /// Reads, as RESP.
+    pub(super) checks: Vec<u8>,
+    /// The reply of each, or its digest.
+    pub(super) expected: Vec<Vec<u8>>,
 }
 
 type Argument<'a> = Cow<'a, [u8]>;
@@ -41,6 +56,7 @@ struct Binary {
 impl Commands {
     pub(super) fn parse(uri: &Uri, body: &[u8]) -> Result<Commands, Failure> {
         let path = uri.path().trim_start_matches('/');
+        let is_save = uri.path() == save::PATH;
         let kind = match path
             .split('/')
             .next()
@@ -48,6 +64,8 @@ impl Commands {
             .to_ascii_lowercase()
             .as_str()
         {
+            _ if is_save => Kind::Transaction,
+            _ if uri.path() == save::DIGEST_PATH => Kind::Digest,
             "pipeline" => Kind::Pipeline,
             "multi-exec" => Kind::Transaction,
             "subscribe" | "psubscribe" | "monitor" => Kind::Subscription,
@@ -56,8 +74,11 @@ impl Commands {
         let mut commands = Commands {
             kind,
             resp: Vec::new(),
+            save: None,
         };
         let parsed = match kind {
+            _ if is_save => commands.push_save(body),
+            Kind::Digest => commands.push_json(body),
             Kind::Single if path.is_empty() => commands.push_json(body),
             Kind::Single => commands.push(&from_url(path, body, uri.query())),
             Kind::Subscription => commands.push(&from_url(path, b"", None)),
@@ -68,6 +89,27 @@ impl Commands {
             resp::client::request(&mut commands.resp, &[b"EXEC"]);
         }
         Ok(commands)
+    }
+
+    /// Takes `[key, [check, ...], [expected reply, ...], [write, ...]]`.
+    fn push_save(&mut self, json: &[u8]) -> Result<(), String> {
+        let [key, checks, expected, writes] = array(json, "parts", 4)?[..] else {
+            return Err("expected a key, checks, their replies and writes".into());
+        };
+        let bytes = |json: &RawValue| {
+            let bytes = argument(json.get()).map(Cow::into_owned);
+            bytes.ok_or("a key or reply must be written like an argument")
+        };
+        let expected = array(expected.get().as_bytes(), "replies", CHECKS_MAX)?;
+        for check in array(checks.get().as_bytes(), "checks", expected.len())? {
+            self.push_json(check.get().as_bytes())?;
+        }
+        self.save = Some(Save {
+            key: bytes(key)?,
+            checks: std::mem::take(&mut self.resp),
+            expected: expected.into_iter().map(bytes).collect::<Result<_, _>>()?,
+        });
+        self.push_list(writes.get().as_bytes())
     }
 
     fn push_list(&mut self, json: &[u8]) -> Result<(), String> {

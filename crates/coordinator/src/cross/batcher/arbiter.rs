@@ -1,37 +1,50 @@
-//! Hot keys. The members of one batch never conflict, so under heavy contention all threads of all nodes send theirs to one
-//! *arbiter*: the leader of shard 0. Nodes that disagree about it only meet more conflicts.
+//! Avoids conflicts on hot keys. The members of one batch never conflict, so under heavy contention all threads of all nodes forward their
+//! members to one *arbiter*: the leader of shard 0. Nodes that disagree about the arbiter only see more conflicts.
 //!
-//! A slow node sends all its writes there too. It would hold their locks for its own round trips.
+//!
+//! A *member* is one connection's commands in a batch. A forwarded member with writes gets a *receipt*: an id under which the shards record
+//! its outcome. If the arbiter does not answer, the sender *redeems* the receipt by asking the shards.
+//! A slow node forwards all its writes too, because it would otherwise hold their locks during its own slow round trips.
 
 use std::cell::Cell;
+use std::pin::pin;
 use std::time::Duration;
 
-use base::{Feature, ShardId, varint};
-use commands::cross::batch::Verdict;
-use commands::cross::commit::not_kept;
-use commands::wire;
+use base::{NodeId, ShardId, varint};
+use engine::cross::batch::Verdict;
+use engine::cross::commit::not_kept;
+use engine::wire;
+use shard::Commands;
 
 use super::member::{self, Progress};
-use super::receipt::{self, Stub, routing_digest};
-use crate::Host;
-use crate::cross::pipeline::Scope;
-use crate::cross::{Call, Context};
+use super::receipt::{self, PendingReceipt, routing_digest};
+use crate::cross::scope::Scope;
+use crate::cross::{Call, Context, TransactionHost};
+use crate::futures::{Timers, until, within};
 use crate::host::META;
-use crate::message::{Message, REFUSED};
-use crate::read_index::take_shard;
+use crate::message::{Message, REFUSED, take_shard};
 
 /// How long a thread forwards its members before it tries a batch of its own again.
 const FORWARDING: Duration = Duration::from_secs(1);
 
-/// Further replies would not fit into a message, and count as lost.
+/// After this time without the arbiter's answer, reads run again, and the outcome of writes is taken from their receipt.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How much longer the answer is awaited if the receipt lacks replies. A working arbiter may wait this long for a shard.
+const LAST_ANSWER_TIMEOUT: Duration = Commands::OUTAGE;
+/// How long a thread runs its own batches after the arbiter has left a call unanswered.
+const SILENT_FOR: Duration = Duration::from_secs(5);
+
+/// The size limit of an answer. Replies beyond it count as lost.
 const ANSWER_BYTES: usize = 768 << 20;
 
-/// How a thread's batches have fared against those of others.
+/// Measures how often a thread's batches conflict with other transactions.
 #[derive(Default)]
 pub(crate) struct Contention {
-    /// The moving average of the share of units that were skipped for it, in percent.
+    /// The moving average of the share of units skipped for conflicts, in percent.
     skipped: Cell<usize>,
     forwards_until: Cell<Duration>,
+    /// The last arbiter that left a call unanswered, and the time until which it gets no further calls.
+    silent: Cell<Option<(NodeId, Duration)>>,
 }
 
 impl Contention {
@@ -48,8 +61,9 @@ impl Contention {
     }
 }
 
-/// Whether this node is slow, and the arbiter is not. A coordinator does not wait for its own disk.
-pub(crate) fn is_faster(host: &impl Host) -> bool {
+/// Whether the arbiter is faster than this node: this node is reported as slow, and the arbiter is not. A slow disk does not count, since a
+/// coordinator does not wait for its own disk.
+pub(crate) fn is_faster(host: &impl TransactionHost) -> bool {
     let link = host.leader_link(META);
     link.is_some_and(|(calls, arbiter)| {
         calls
@@ -59,8 +73,8 @@ pub(crate) fn is_faster(host: &impl Host) -> bool {
     })
 }
 
-/// As [`member::run`], in the arbiter's batch of writes. `None` if the commands are to join a batch of this thread instead.
-pub(crate) async fn forward<H: Host>(
+/// Like [`member::run`], but in the arbiter's batch of writes. Returns `None` if the commands must join a local batch instead.
+pub(crate) async fn forward<H: TransactionHost>(
     context: &Context<'_, H>,
     commands: &[Call<'_>],
     writes: bool,
@@ -68,53 +82,55 @@ pub(crate) async fn forward<H: Host>(
 ) -> Option<Progress> {
     let (host, slots) = (context.host, &context.slots);
     let (calls, arbiter) = host.leader_link(META)?;
-    let has_receipts = context
-        .client()
-        .format
-        .is_some_and(|it| it.has(Feature::Receipts));
-    let stub = match has_receipts && writes && arbiter != calls.node {
-        true => Some(Stub::new(host, commands, slots, seed).await?),
+    let silent = &host.batcher().contention.silent;
+    if (silent.get()).is_some_and(|(node, until)| node == arbiter && host.monotonic() < until) {
+        return None;
+    }
+    let pending = match writes && arbiter != calls.node {
+        true => Some(PendingReceipt::new(host, commands, slots, seed).await?),
         false => None,
     };
     let bytes = Vec::from_iter(commands.iter().map(|call| call.bytes)).concat();
     let client = client.map_or(0, |client| client as u64 + 1);
-    let message = match &stub {
-        Some(stub) => Message::BatchWithReceipt(
+    let message = match &pending {
+        Some(pending) => Message::BatchWithReceipt(
             seed,
             client,
-            stub.id.epoch,
+            pending.id.epoch,
             routing_digest(commands, slots),
             &bytes,
         ),
         None => Message::Batch(seed, client, &bytes),
     };
-    let answer = match calls.call_any(arbiter, &message.encode()) {
-        Some(call) => call.await,
-        None => Ok(REFUSED.to_vec()),
+    let has_answered = Cell::new(false);
+    let answer = async {
+        let answer = match calls.call_any(arbiter, &message.encode()) {
+            Some(call) => call.await,
+            None => Ok(REFUSED.to_vec()),
+        };
+        has_answered.set(true);
+        decode(
+            &answer.ok()?,
+            pending.as_ref().map(|_| &host.batcher().epoch),
+        )
     };
-    let epoch = stub.as_ref().map(|_| &host.batcher().epoch);
-    let mut progress = answer.ok().and_then(|answer| decode(&answer, epoch));
-    if let Some(stub) = stub {
-        if progress
-            .as_ref()
-            .is_none_or(|it| it.replies.contains(&None))
-        {
-            let redeemed = Box::pin(stub.redeem(host, commands, slots)).await;
-            progress = match (progress, redeemed) {
-                (Some(mut known), Some(redeemed))
-                    if known.replies.len() == redeemed.replies.len() =>
-                {
-                    for (reply, other) in known.replies.iter_mut().zip(redeemed.replies) {
-                        *reply = reply.take().or(other);
-                    }
-                    Some(known)
-                }
-                (known, redeemed) => redeemed.or(known),
-            };
+    let progress = match &pending {
+        Some(pending) => {
+            let receipt = async { Box::pin(pending.redeem(host, commands, slots)).await };
+            outcome_of_writes(host, answer, receipt).await
         }
+        // This node is the arbiter, so the answer cannot be lost, and giving up could drop the element of a pop.
+        None if writes => answer.await,
+        // Reads whose replies are lost run again.
+        None => within(host, ANSWER_TIMEOUT, answer).await.flatten(),
+    };
+    if !has_answered.get() {
+        silent.set(Some((arbiter, host.monotonic() + SILENT_FOR)));
+    }
+    if let Some(pending) = pending {
         let shards = progress.iter().flat_map(|it| &it.shards);
         host.batcher()
-            .note_done(stub.id, shards.copied(), host.monotonic());
+            .note_done(pending.id, shards.copied(), host.monotonic());
     }
     let lost = || Progress {
         replies: vec![None; commands.len()],
@@ -127,10 +143,46 @@ pub(crate) async fn forward<H: Host>(
     )
 }
 
-/// The answer to [`Message::Batch`]: 1, with a receipt the thread's epoch, the verdict as its number plus 1 or 0, the number of
-/// commands, that of the shards and these, as varints; then the replies.
+/// Combines the arbiter's `answer` with the `receipt`, which is redeemed only if the answer is late or incomplete. Redeeming is safe
+/// while the arbiter still runs: the shards either report that the writes have run, or refuse them from then on.
+async fn outcome_of_writes(
+    host: &impl Timers,
+    answer: impl Future<Output = Option<Progress>>,
+    receipt: impl Future<Output = Option<Progress>>,
+) -> Option<Progress> {
+    let is_complete = |it: &Progress| !it.replies.contains(&None);
+    let (mut receipt, mut redeemed) = (pin!(receipt), None);
+    let deadline = async {
+        host.sleep(ANSWER_TIMEOUT).await;
+        let progress = redeemed.insert(receipt.as_mut().await);
+        if !progress.as_ref().is_some_and(is_complete) {
+            host.sleep(LAST_ANSWER_TIMEOUT).await;
+        }
+    };
+    let answered = until(deadline, answer).await.flatten();
+    if answered.as_ref().is_some_and(is_complete) {
+        return answered;
+    }
+    let redeemed = match redeemed {
+        Some(redeemed) => redeemed,
+        None => receipt.await,
+    };
+    match (answered, redeemed) {
+        (Some(mut known), Some(redeemed)) if known.replies.len() == redeemed.replies.len() => {
+            for (reply, other) in known.replies.iter_mut().zip(redeemed.replies) {
+                *reply = reply.take().or(other);
+            }
+            Some(known)
+        }
+        (known, redeemed) => redeemed.or(known),
+    }
+}
+
+/// Serves [`Message::Batch`]. The answer is a 1 byte, then these varints, then the replies: the epoch of this thread's transaction ids
+/// (only with a receipt), the `Verdict` on the first refused command plus 1 (0 for none), the number of commands that have run, the number
+/// of shards, and the shard ids.
 pub(super) async fn serve(
-    host: &impl Host,
+    host: &impl TransactionHost,
     (seed, client): (u64, u64),
     receipt: Option<(u64, u64)>,
     commands: &[u8],
@@ -171,10 +223,11 @@ pub(super) async fn serve(
     out
 }
 
-/// Raises `epoch`, which is present if the call had a receipt.
+/// Decodes the answer of `serve`. If the call had a receipt, `epoch` must be given. It is the epoch of this thread's transaction ids, and
+/// is raised to that of the arbiter.
 fn decode(answer: &[u8], epoch: Option<&Cell<u64>>) -> Option<Progress> {
     let Some(mut bytes) = answer.strip_prefix(&[1]) else {
-        // It has refused the call.
+        // The arbiter has refused the call.
         return Some(Progress {
             verdict: Some(Verdict::Alone),
             ..Progress::default()

@@ -1,4 +1,7 @@
 //! One batch: its units by shard, and the connections that wait for their replies.
+//!
+//! A *unit* is an atomic command or MULTI, and a *member* is the consecutive units of one connection. A shard may refuse a unit, and gives
+//! the reason as a `Verdict`.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -8,18 +11,18 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use base::{Db, ShardId};
-use commands::Reply;
-use commands::cross::batch::{Units, Verdict};
-use commands::cross::receipts::Receipt;
+use engine::Reply;
+use engine::cross::batch::{Units, Verdict};
+use engine::cross::receipts::Receipt;
 use keyspace::{TransactionId, Version};
 
 use crate::cross::Call;
 
-/// A draft with so many commands and watched keys, or so many bytes of them, takes no further unit.
+/// A draft is full at this many commands and watched keys, or at `BYTES_MAX`.
 const ITEMS_MAX: usize = 8192;
 const BYTES_MAX: usize = 1 << 20;
 
-/// See the module.
+/// A batch that collects units, and later distributes the shards' replies to its members.
 #[derive(Default)]
 pub(super) struct Draft {
     pub(super) parts: BTreeMap<ShardId, Part>,
@@ -28,16 +31,17 @@ pub(super) struct Draft {
     items: usize,
     /// A unit has Pub/Sub messages.
     pub(super) publishes: bool,
-    /// A write returns data.
+    /// The reply to one of the writes may hold stored data, as that of a pop does. The commit then waits through an outage for the replies.
     pub(super) pops: bool,
     size_bytes: usize,
 }
 
-/// What one shard gets.
+/// The units for one shard.
 #[derive(Default)]
 pub(super) struct Part {
     pub(super) units: Units,
-    /// For each command its unit, and its position among its member's replies; `None` for a watched key.
+    /// One entry for each command or watched key: the number of its unit, and the position of its reply among those of the member. A
+    /// watched key has no reply, and so no position.
     items: Vec<(u32, Option<u32>)>,
 }
 
@@ -50,7 +54,7 @@ impl Part {
 
 struct Unit {
     member: u32,
-    /// Its shard, unless it has several.
+    /// The unit's shard, if it has only one.
     shard: Option<ShardId>,
 }
 
@@ -60,25 +64,25 @@ pub(super) struct Member {
     /// The first refused unit.
     refused: Option<(u32, Verdict)>,
     replies: Vec<Option<Reply<'static>>>,
-    /// The number of replies that are neither here nor lost.
+    /// The number of replies still outstanding.
     awaited: usize,
-    /// Taken when it gets its answer.
+    /// Taken when the member is answered.
     mailbox: Option<Rc<Mailbox<Answer>>>,
-    /// Random.
+    /// A random seed from the member's connection.
     pub(super) seed: u64,
     pub(super) trace: Option<Trace>,
-    /// The id of its [`Receipt`].
+    /// The id of its [`Receipt`], if another node has forwarded the member and may have to ask the shards for its outcome.
     pub(super) receipt: Option<TransactionId>,
 }
 
-/// See [`Host::traced_client`](crate::Host::traced_client): the client, and each unit's commands with whether they write.
+/// For a client whose transactions the simulator traces: its number, and each unit's encoded commands with whether they write.
 type Trace = (usize, Vec<(Vec<u8>, bool)>);
 
-/// What became of a member.
+/// The outcome of a member's units.
 pub(super) struct Answer {
-    /// So many of its units have run, or may have.
+    /// The number of leading units that have run, or may have.
     pub(super) units: usize,
-    /// Why the next one has not.
+    /// Why the next unit has not run.
     pub(super) verdict: Option<Verdict>,
     /// The replies to the parts of their commands, in order; `None` where one is lost.
     pub(super) replies: Vec<Option<Reply<'static>>>,
@@ -140,7 +144,7 @@ impl Draft {
         self.items >= ITEMS_MAX || self.size_bytes >= BYTES_MAX
     }
 
-    /// Begins a member that has about so many commands.
+    /// Adds a member. `commands` is an estimate of its number of commands.
     pub(super) fn add_member(
         &mut self,
         commands: usize,
@@ -165,7 +169,7 @@ impl Draft {
         self.members.last_mut().expect("a member has begun")
     }
 
-    /// Begins a unit of the last member. `shard` is the only one that it has.
+    /// Adds a unit to the last member. `shard` is set if the unit uses only one.
     #[inline]
     pub(super) fn add_unit(&mut self, shard: Option<ShardId>, size_bytes: usize) {
         let member = self.members.len() as u32 - 1;
@@ -174,7 +178,7 @@ impl Draft {
         self.size_bytes += size_bytes;
     }
 
-    /// Adds a call to the last unit, or with `split` the part of it that has these arguments.
+    /// Adds a call for `shard` to the last unit. For a call that spans shards, `split` has the arguments of this shard's part.
     #[inline]
     pub(super) fn push(&mut self, shard: ShardId, call: &Call<'_>, split: Option<&[&[u8]]>) {
         let (command, args) = (call.command, split.unwrap_or(&call.args));
@@ -183,7 +187,7 @@ impl Draft {
         member.replies.push(None);
         member.awaited += 1;
         let part = self.parts.entry(shard).or_default();
-        self.pops |= command.handler.is_write() && commands::returned::may_hold_data(command, args);
+        self.pops |= command.handler.is_write() && engine::returned::may_hold_data(command, args);
         match split {
             Some(args) => part.units.push(unit, command, call.db, args),
             None => part.units.push_encoded(unit, command, args, call.bytes),
@@ -225,7 +229,8 @@ impl Draft {
         let Some(Unit { member, shard }) = self.units.get(unit as usize) else {
             return;
         };
-        // The replies of one shard are of one moment, which is later than that of the units before.
+        // With `Changed`, this shard may have answered from a later state than the other shards of the batch. A unit with only one shard
+        // is still atomic, so it keeps its replies. The units behind it are refused, because they could show older data.
         let unit = unit + u32::from(verdict == Verdict::Changed && shard.is_some());
         let member = &mut self.members[*member as usize];
         let is_first = |(first, worst)| (unit, worst) < (first, verdict);
@@ -240,7 +245,7 @@ impl Draft {
         (units.into_iter()).for_each(|unit| self.refuse(unit, verdict));
     }
 
-    /// The number of units that are skipped for the locks of others, and that of all.
+    /// Returns the number of units skipped for other transactions' locks, and the total number of units.
     pub(super) fn contention(&self) -> (usize, usize) {
         let contended = |member: &&Member| {
             matches!(
@@ -255,7 +260,7 @@ impl Draft {
         )
     }
 
-    /// Forgets the parts of refused units, and answers the members that have no others. Returns these units.
+    /// Removes the refused units, and answers the members that have no others. Returns the ranges of the removed units.
     pub(super) fn skip_refused(&mut self) -> Vec<Range<u32>> {
         let refused = self.members.iter().filter(|it| it.refused.is_some());
         let skipped: Vec<_> = refused.map(|it| it.accepted().end..it.units.end).collect();
@@ -279,7 +284,7 @@ impl Draft {
         self.members.iter().all(|member| member.mailbox.is_none())
     }
 
-    /// Hands out a shard's replies, and answers the members that await no others. Missing replies are lost.
+    /// Distributes a shard's replies, and answers the members that await no others. Missing replies count as lost.
     pub(super) fn deliver(
         &mut self,
         shard: ShardId,
@@ -300,7 +305,8 @@ impl Draft {
         }
     }
 
-    /// Answers the remaining members: with a verdict none of their units has run, and without one their replies are lost.
+    /// Answers the members that have no answer yet. If `verdict` is given, none of their units has run. Otherwise their outstanding replies
+    /// count as lost.
     pub(super) fn end(&mut self, verdict: Option<Verdict>) {
         for member in &mut self.members {
             member.refused = verdict

@@ -1,9 +1,11 @@
-//! When the next batch of one kind begins.
+//! Decides when the next batch of reads or of writes begins.
 //!
-//! It begins when the shards have answered the one before. Under load that alone splits the clients into several groups that take
-//! turns, because those who have just got their replies miss the next batch. So after a slow round with many members, it waits for them.
+//! A *round* is the time in which the shards answer one batch, and a *member* is a connection in that batch. The next batch may begin when
+//! the round ends. Under load, beginning at once would split the clients into groups that take turns, because clients that have just got
+//! their replies miss the next batch. So after a slow round with many members, the lane waits for them to send again.
 //!
-//! It waits longer while rounds are slow because they queue: smaller batches would only lengthen the queues. A long link is no such reason.
+//! The lane waits longer while rounds are slow from queueing, since smaller batches would only lengthen the queues. Network latency does
+//! not extend the wait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -14,11 +16,10 @@ use std::time::Duration;
 use base::ShardId;
 
 use super::draft::Draft;
-use crate::Timers;
 use crate::cross::silence::Silence;
-use crate::host::within;
+use crate::futures::{Timers, within};
 
-/// No batch waits for fewer members.
+/// The lane does not wait if it expects fewer members than this.
 const MEMBERS_MIN: usize = 9;
 /// Timers are too coarse for a shorter wait.
 const WAIT_MIN: Duration = Duration::from_millis(2);
@@ -26,12 +27,12 @@ const WAIT_MIN: Duration = Duration::from_millis(2);
 const WAIT_MAX: Duration = Duration::from_millis(30);
 const CONGESTED_WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The pending batches of one kind, and their pacing.
 #[derive(Default)]
 pub(in crate::cross) struct Lane {
-    /// Members join the last one.
+    /// New members join the last draft.
     pub(super) drafts: RefCell<VecDeque<Draft>>,
-    /// Present while the next batch waits: it begins with so many members.
+    /// While the next batch waits: the number of members at which it begins.
     awaited: Cell<Option<usize>>,
     last_round: Cell<Duration>,
     is_busy: Cell<bool>,
@@ -45,7 +46,7 @@ impl Lane {
         Some(draft)
     }
 
-    /// Whether the next batch can begin. A member that makes it so wakes the batcher.
+    /// Whether the next batch can begin. The member that makes this true wakes the batcher.
     pub(super) fn is_due(&self) -> bool {
         let Some(members) = self.awaited.get() else {
             return !self.is_busy.get();
@@ -54,21 +55,22 @@ impl Lane {
         self.drafts.borrow().front().is_some_and(is_ready)
     }
 
-    /// Records the time of a round with these shards, and returns how long to wait for members that should be `back` within that time.
+    /// Records that a round with these shards took the time `round`. Returns how long the next batch should wait for the members to send
+    /// again, which they are expected to do within the time `back`.
     pub(super) fn wait_after(
         &self,
         shards: &[ShardId],
         round: Duration,
         back: Duration,
     ) -> Duration {
-        // A single slow round is more likely a slow sync or a timeout.
+        // Use the shorter of the last two rounds: a single slow one is more likely due to a slow sync or a timeout than to queueing.
         let usual = round.min(self.last_round.replace(round));
         let fastest = self.silence.fastest(shards).unwrap_or(usual);
         let queued = usual.saturating_sub(2 * fastest);
         CONGESTED_WAIT_MAX.min(back.min(WAIT_MAX) + 2 * queued)
     }
 
-    /// Ends the round of a batch with so many members. The next one waits for most of them, up to that time.
+    /// Ends the round of a batch with this many members. The next batch waits up to `time` for most of them to return.
     pub(super) async fn end_round(&self, host: &impl Timers, members: usize, time: Duration) {
         let waiting = self
             .drafts

@@ -1,48 +1,49 @@
-//! Turns the next commands of a connection into units of a batch, and the shards' replies into theirs.
+//! Turns the next commands of a connection into units of a batch, and assembles their replies from those of the shards.
+//!
+//! A *unit* is an atomic command or MULTI. A connection's units in one batch form a *member*, and a `Draft` is a batch under construction.
 
 use std::rc::Rc;
 
 use base::{ShardId, SlotMap};
-use commands::cross::batch::{self, Verdict};
-use commands::messages::QUEUED;
-use commands::split::{Gather, Route};
-use commands::transaction::{self, EXEC, WATCH};
-use commands::{Reply, Traits, cross};
+use engine::cross::batch::{self, Verdict};
+use engine::messages::QUEUED;
+use engine::split::{Gather, Route};
+use engine::transaction::{self, EXEC, WATCH};
+use engine::{Reply, Traits, cross};
 use keyspace::TransactionId;
 
 use super::Lane;
 use super::draft::{Answer, Draft, Mailbox};
-use crate::Host;
-use crate::cross::Call;
-use crate::cross::pipeline::Scope;
+use crate::cross::scope::Scope;
+use crate::cross::{Call, TransactionHost};
 
 /// A larger command is worth a transaction of its own.
 const UNIT_BYTES: usize = 256 << 10;
-/// The same for a MULTI with more watched keys.
+/// A MULTI with more watched keys also gets a transaction of its own.
 const WATCHED_MAX: usize = 64;
 
-/// What a batch has done for a connection.
+/// The outcome of a connection's commands in a batch.
 #[derive(Default)]
 pub(crate) struct Progress {
     /// The replies to the commands that have run, or may have; `None` where one is lost.
     pub(crate) replies: Vec<Option<Reply<'static>>>,
     /// Why the next command has not run, unless the batch was merely full.
     pub(crate) verdict: Option<Verdict>,
-    /// The number of those commands, with the ones in a MULTI, and their shards.
+    /// The number of commands that have run, counting those inside a MULTI. `shards` lists the shards on which they ran.
     pub(crate) commands: usize,
     pub(crate) shards: Vec<ShardId>,
 }
 
-/// `None` for a reply that a replica has not kept.
+/// Returns `None` if the reply is only a placeholder, which a replica sends for a reply that it has not kept.
 #[inline]
 pub(super) fn unless_lost(reply: Reply<'static>) -> Option<Reply<'static>> {
     (!reply.is_halted()).then_some(reply)
 }
 
-/// How the replies to the parts of a command make its own.
+/// How the replies to a command's parts combine into its reply.
 enum Shape {
     Whole,
-    /// With the positions of each part's keys.
+    /// The command was split across shards. For each part, the positions of its keys among those of the command.
     Split(Gather, Vec<Vec<u32>>),
     Exec(Vec<Shape>),
 }
@@ -53,7 +54,7 @@ pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bo
     if call.bytes.len() > UNIT_BYTES {
         return None;
     }
-    // Only a batch of writes takes it.
+    // WATCH runs only in a batch of writes.
     if call.command.id == WATCH.id {
         return scope.shard().map(|_| true);
     }
@@ -71,7 +72,8 @@ pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bo
         shows_time |= spec.has(Traits::SHOWS_TIME);
     }
     let watched = transaction::watched(call.args[1]).count();
-    // Reads run at each shard's own time.
+    // In a batch of reads, each shard uses its own clock. So a read-only MULTI whose replies depend on the time, as `TTL` does, cannot
+    // join.
     let fits = match writes {
         true => watched <= WATCHED_MAX,
         false => watched == 0 && !shows_time && !call.args[2].is_empty(),
@@ -79,10 +81,10 @@ pub(crate) fn admit(call: &Call<'_>, scope: Scope, slots: &SlotMap) -> Option<bo
     fits.then_some(writes)
 }
 
-/// Runs as many of these [admitted](admit) commands as the next batch takes. Each comes with its shard, if it has only one.
-/// The seed is random, and the client that of [`Host::traced_client`].
+/// Runs as many of these [admitted](admit) commands as the next batch takes. Each comes with its shard, if it has only one. `seed` is
+/// random, and `client` is the client's number if the simulator traces its transactions.
 pub(crate) async fn run<'c>(
-    host: &impl Host,
+    host: &impl TransactionHost,
     slots: &SlotMap,
     calls: impl ExactSizeIterator<Item = (&'c Call<'c>, Option<ShardId>)>,
     writes: bool,
@@ -123,9 +125,9 @@ pub(crate) async fn run<'c>(
 /// A member whose units are in a draft.
 pub(super) struct Joined {
     mailbox: Rc<Mailbox<Answer>>,
-    /// Only the units that are not whole have a shape here, with their number.
+    /// The shapes other than [`Shape::Whole`], each with the index of its unit.
     shapes: Vec<(usize, Shape)>,
-    /// Each with the first unit that has a command there.
+    /// The shards used, each with the first unit that has a command there.
     pub(super) shards: Vec<(ShardId, usize)>,
 }
 
@@ -207,7 +209,7 @@ fn uses_silent(lane: &Lane, call: &Call<'_>, shard: Option<ShardId>, slots: &Slo
     }
 }
 
-/// `uses` sees the shard of each command.
+/// Adds a call to the draft as one unit. `uses` is called with the shard of each command.
 #[inline]
 fn add_unit(
     draft: &mut Draft,
@@ -231,7 +233,7 @@ fn add_unit(
         draft.watch(slots.owner_of_key(watched.2), watched);
     }
     let queued = Call::all(call.args[2]).map(|it| {
-        // Only shard 0 can keep the messages of all units in order.
+        // A `PUBLISH` goes to shard 0 even if the keys are all on another shard: only shard 0 can keep the messages of all units in order.
         let publishes = it.command.id == QUEUED.id;
         draft.publishes |= publishes;
         add_command(draft, &it, shard.filter(|_| !publishes), slots, uses)
@@ -276,7 +278,7 @@ impl Shape {
         }
     }
 
-    /// Takes its parts' replies, all of them even if one is lost.
+    /// Combines the replies to the parts. It consumes all of them, even if one is lost.
     #[inline]
     fn reply(
         self,

@@ -1,25 +1,25 @@
-//! The commands of a thread that have lost against other clients for long queue for their locks as one transaction.
+//! Runs a thread's repeatedly conflicting commands as one transaction that queues for its locks.
 //!
-//! Batches get no key for which somebody is queued, so their members must queue too. One by one they would keep the queue from ever
-//! draining, at one command per commit.
+//! A batch cannot lock a key for which a transaction is queued, so its members must queue too. If they queued one by one, at one command
+//! per commit, the queue would never drain.
 
 use std::cell::OnceCell;
 use std::pin::pin;
 use std::rc::Rc;
 
 use base::{Format, ShardId};
-use commands::Reply;
+use engine::Reply;
 use keyspace::Mode;
 use shard::HangUp;
 
 use super::draft::Mailbox;
-use crate::cross::plan::Failure;
+use crate::cross::split::Failure;
 use crate::cross::transaction::{self, Body, SHARED_WAITS};
-use crate::cross::{Call, Client, Context, Shared, WAIT};
-use crate::host::within;
-use crate::{Host, refusals};
+use crate::cross::{Call, Client, Context, Shared, TransactionHost, WAIT};
+use crate::futures::within;
+use crate::refusals;
 
-/// The most commands of one transaction, and their size above which it takes no further one.
+/// The most commands in one transaction. It also takes no further command beyond `BYTES_MAX`.
 const WAITERS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1 << 20;
 
@@ -27,9 +27,9 @@ const BYTES_MAX: usize = 1 << 20;
 pub(crate) type Outcome = Option<(Option<Reply<'static>>, Vec<ShardId>)>;
 
 pub(super) struct Waiter {
-    /// In the log encoding.
+    /// The command in the log encoding.
     call: Vec<u8>,
-    /// See [`Host::traced_client`].
+    /// The client's number, if the simulator traces its transactions (`Host::traced_client`).
     traced: Option<usize>,
     hang_up: HangUp,
     format: Option<Format>,
@@ -38,7 +38,10 @@ pub(super) struct Waiter {
 }
 
 /// Runs a command that a batch [admits](super::member::admit), other than an EXEC, in the thread's next transaction.
-pub(crate) async fn join<H: Host>(context: &mut Context<'_, H>, call: &Call<'_>) -> Outcome {
+pub(crate) async fn join<H: TransactionHost>(
+    context: &mut Context<'_, H>,
+    call: &Call<'_>,
+) -> Outcome {
     let (batcher, mailbox) = (context.host.batcher(), Rc::<Mailbox<_>>::default());
     batcher.waiters.borrow_mut().push(Waiter {
         call: call.bytes.to_vec(),
@@ -52,7 +55,7 @@ pub(crate) async fn join<H: Host>(context: &mut Context<'_, H>, call: &Call<'_>)
     mailbox.answer().await
 }
 
-/// Takes those for one transaction.
+/// Removes the waiters for the next transaction from the list.
 pub(super) fn take(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
     let mut bytes = 0;
     let fits = |it: &&Waiter| {
@@ -63,7 +66,7 @@ pub(super) fn take(waiters: &mut Vec<Waiter>) -> Vec<Waiter> {
     waiters.drain(..count).collect()
 }
 
-pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
+pub(super) async fn run(host: &impl TransactionHost, waiters: Vec<Waiter>) {
     let batcher = host.batcher();
     let mut shared = Shared {
         client: Some(Client {
@@ -74,9 +77,10 @@ pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
         ..Shared::default()
     };
     let mut context = shared.context(host, &host.routing());
-    // Each waits for a leader by itself, for as long as its client is connected.
+    // The shared transaction does not wait for a leader. Each client does that on its own, for as long as it is connected.
     context.timed_out.insert(HangUp::default()).set();
-    // The first call decides who takes part, and answers the others. The next transaction does not wait for this one's commit.
+    // The first call of `leave_queue` fixes which waiters take part (`members`), and answers the others with `None`. It also lets the
+    // thread's next queued transaction begin, without waiting for this one's commit.
     let members: OnceCell<Vec<&Waiter>> = OnceCell::new();
     let leave_queue = |takes_part: fn(&&Waiter) -> bool| {
         members.get_or_init(|| {
@@ -98,7 +102,8 @@ pub(super) async fn run(host: &impl Host, waiters: Vec<Waiter>) {
     let outcome = {
         let all = calls_of(waiters.iter());
         let mut attempt = pin!(transaction::run_shared(&mut context, &all, body));
-        // A leader that has stopped answers no request for locks.
+        // A stopped leader never answers the request for locks. After a timeout, send all waiters back, and let the attempt finish without
+        // them.
         match within(host, SHARED_WAITS * WAIT, attempt.as_mut()).await {
             Some(outcome) => outcome,
             None => {

@@ -1,18 +1,18 @@
-//! Serves a batch that only reads, in one round. `commands::cross::batch::READ` has the reason why that suffices.
+//! Serves a batch that only reads, with one request to each shard and no locks. Each shard refuses the commands whose keys have changed
+//! since its answer to the previous batch, so the other replies show one moment. See `engine::cross::batch::READ`.
 
 use base::ShardId;
-use commands::cross::Halt;
-use commands::cross::batch::{READ, Reading, Verdict};
-use commands::{Reply, wire};
+use engine::cross::Halt;
+use engine::cross::batch::{READ, Reading, Verdict};
+use engine::{Reply, wire};
 use shard::Refusal;
 
 use super::draft::Draft;
-use super::impatient;
-use crate::Host;
-use crate::cross::request;
-use crate::host::{InFlight, join, within};
+use super::fail_fast;
+use crate::cross::{TransactionHost, request};
+use crate::futures::{InFlight, join, within};
 
-pub(super) async fn run(host: &impl Host, mut draft: Draft) {
+pub(super) async fn run(host: &impl TransactionHost, mut draft: Draft) {
     let (tokens, lane) = (&host.batcher().tokens, &host.batcher().reads);
     let shards: Vec<ShardId> = draft.parts.keys().copied().collect();
     let mut awaited = shards.clone();
@@ -25,7 +25,7 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
         let argument = (part.units).read_argument(token(&shard), now.unwrap_or_default());
         let count = part.len();
         async move {
-            // The leader has the other half of the time.
+            // A follower gets half of the timeout, which leaves the other half for asking the leader instead.
             if let Some(reply) = followers
                 .read(host, shard, (&argument, count), timeout / 2)
                 .await
@@ -34,7 +34,7 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
                 return (shard, Ok(reply));
             }
             let mut commands = request(&READ, &argument);
-            impatient(&mut commands);
+            fail_fast(&mut commands);
             lane.silence.ask(host, shard, commands).await
         }
     };
@@ -57,7 +57,7 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
 }
 
 fn take(
-    host: &impl Host,
+    host: &impl TransactionHost,
     draft: &mut Draft,
     shard: ShardId,
     answer: Result<Reply<'static>, Refusal>,

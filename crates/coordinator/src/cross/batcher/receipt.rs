@@ -1,35 +1,39 @@
-//! Learns from the shards what a lost arbiter has done with a member (format 4). [`commands::cross::receipts`] has their part.
+//! Recovers a member's outcome from the shards after its arbiter has failed. [`engine::cross::receipts`] has the shards' side.
+//!
+//! A *member* is one connection's commands in a batch, and the *arbiter* is the node to which they were forwarded. The member's *receipt*
+//! is an id under which each shard records that it has run them. If a shard has no such record, the commands have not run, unless the shard
+//! has dropped old records since. Each shard reports a *generation* in its votes, which changes when it does so.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Rng, ShardId, SlotMap, Timestamp};
-use commands::cross::Outcome;
-use commands::cross::batch::{STAGE, Units, Verdict};
-use commands::cross::commit::{Ballot, RUN, Run, Standing};
-use commands::cross::protocol::RELEASE;
-use commands::transaction::EXEC;
+use engine::cross::Outcome;
+use engine::cross::batch::{STAGE, Units, Verdict};
+use engine::cross::commit::{Ballot, RUN, Run, Standing};
+use engine::cross::protocol::RELEASE;
+use engine::transaction::EXEC;
 use keyspace::TransactionId;
 
 use super::draft::Draft;
 use super::member::{self, Joined, Progress};
-use crate::Host;
 use crate::cross::commit::{repeat, seal, with_ids};
-use crate::cross::pipeline::Scope;
+use crate::cross::scope::Scope;
 use crate::cross::transaction::TIMEOUT_MS;
-use crate::cross::{Call, request, send};
-use crate::host::{META, join_all};
+use crate::cross::{Call, TransactionHost, request, send};
+use crate::futures::join_all;
+use crate::host::META;
 
-/// An older generation is likely to have changed, which would leave an outcome unknown.
+/// How long a cached generation is used. An older one is likely to have changed, which would leave an outcome unknown.
 const GENERATION_TTL: Duration = Duration::from_secs(2);
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The [generation](Standing::Absent) of each shard's last ballot for this thread, and its time.
+/// For each shard, the [generation](Standing::Absent) in its last vote for this thread, and when that vote arrived.
 #[derive(Default)]
 pub(super) struct Generations {
     known: RefCell<BTreeMap<ShardId, (u64, Duration)>>,
-    /// Until when each shard's answer to [`Generations::fetch`] is awaited.
+    /// The deadline of the running [`Generations::fetch`] for each shard.
     fetching: RefCell<BTreeMap<ShardId, Duration>>,
 }
 
@@ -43,8 +47,8 @@ impl Generations {
         (now < at + GENERATION_TTL).then_some(generation)
     }
 
-    /// Gets a ballot for an empty batch, which locks no key.
-    async fn fetch(&self, host: &impl Host, shard: ShardId, nonce: u64) -> Option<u64> {
+    /// Learns a shard's generation by having it vote on an empty batch, which locks no key.
+    async fn fetch(&self, host: &impl TransactionHost, shard: ShardId, nonce: u64) -> Option<u64> {
         let is_fetching = || {
             self.fetching
                 .borrow()
@@ -71,7 +75,7 @@ impl Generations {
                 &STAGE,
                 &Units::default().stage_argument(id, terms, &[shard]),
             );
-            super::impatient(&mut stage);
+            super::fail_fast(&mut stage);
             match send(host, shard, stage)
                 .await
                 .map(|it| Ballot::of(Outcome::of(&STAGE, it)))
@@ -91,10 +95,11 @@ impl Generations {
     }
 }
 
-/// What a node holds while its member is at the arbiter.
-pub(super) struct Stub {
+/// The state that a node keeps to recover the outcome of a member that it has forwarded to the arbiter.
+pub(super) struct PendingReceipt {
     pub(super) id: TransactionId,
-    /// A shard of the first unit, without which no other one runs, and its generation.
+    /// A shard of the member's first command, and that shard's generation before the member was forwarded. If the first command has not
+    /// run, no later one has.
     first: (ShardId, u64),
 }
 
@@ -120,7 +125,7 @@ fn for_each_owner(calls: &[Call<'_>], slots: &SlotMap, mut visit: impl FnMut(Sha
     }
 }
 
-/// Equal for two slot maps if they divide the commands alike.
+/// A hash that is equal for two slot maps if they route the commands' keys to the same shards.
 pub(super) fn routing_digest(calls: &[Call<'_>], slots: &SlotMap) -> u64 {
     let mut digest = 0;
     for_each_owner(calls, slots, |shard| {
@@ -129,14 +134,15 @@ pub(super) fn routing_digest(calls: &[Call<'_>], slots: &SlotMap) -> u64 {
     digest
 }
 
-impl Stub {
-    /// `None` if the thread needs a ballot first, from a batch of its own.
+impl PendingReceipt {
+    /// Returns `None` if no recent generation of the first key's shard is known. The commands must then run in a local batch, whose votes
+    /// report the generations. A slow node asks the shard instead.
     pub(super) async fn new(
-        host: &impl Host,
+        host: &impl TransactionHost,
         calls: &[Call<'_>],
         slots: &SlotMap,
         seed: u64,
-    ) -> Option<Stub> {
+    ) -> Option<PendingReceipt> {
         let (batcher, mut first) = (host.batcher(), None);
         for_each_owner(calls.get(..1)?, slots, |shard| {
             first = first.or(Some(shard));
@@ -148,16 +154,16 @@ impl Stub {
             }
             recent => recent?,
         };
-        Some(Stub {
+        Some(PendingReceipt {
             id: id(seed, batcher.epoch.get()),
             first: (shard, generation),
         })
     }
 
-    /// What the arbiter would have answered; `None` if that stays unknown.
+    /// Reconstructs the arbiter's answer from the shards. Returns `None` if the outcome stays unknown.
     pub(super) async fn redeem(
         &self,
-        host: &impl Host,
+        host: &impl TransactionHost,
         calls: &[Call<'_>],
         slots: &SlotMap,
     ) -> Option<Progress> {
@@ -172,7 +178,8 @@ impl Stub {
             }
             _ => return None,
         };
-        // A draft of only the units that have run expects the replies that the shards have kept.
+        // Rebuild a draft from only the commands that have run. It splits them as the arbiter did, and so can assemble the shards' stored
+        // replies.
         let (calls, mut draft) = (
             calls.get(..run.skipped.first()?.start as usize)?,
             Draft::default(),
@@ -204,10 +211,11 @@ impl Stub {
         Some(joined.progress(self.id.nonce).await)
     }
 
-    /// Its standing at a shard, once no batch with it is staged there.
+    /// Sends `SEAL` for the receipt, so that the shard refuses its commands from now on. Waits until no batch with that receipt is staged
+    /// there, and returns the receipt's state. Returns `None` at the deadline, or if the shard was removed.
     async fn settled(
         &self,
-        host: &impl Host,
+        host: &impl TransactionHost,
         shard: ShardId,
         deadline: Duration,
     ) -> Option<Standing> {

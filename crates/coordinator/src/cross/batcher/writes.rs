@@ -1,37 +1,38 @@
-//! Commits a batch that writes.
+//! Commits a batch that writes, in two rounds: each shard locks its keys and votes (`STAGE`), and then runs the commands (`RUN`).
 
 use base::{Rng, ShardId, Timestamp};
-use commands::Reply;
-use commands::cross::batch::{STAGE, Verdict};
-use commands::cross::commit::{Ballot, Run};
-use commands::cross::protocol::RELEASE;
-use commands::cross::{Halt, Outcome};
+use engine::Reply;
+use engine::cross::batch::{STAGE, Verdict};
+use engine::cross::commit::{Ballot, Run};
+use engine::cross::protocol::RELEASE;
+use engine::cross::{Halt, Outcome};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
 use super::draft::Draft;
-use super::impatient;
+use super::fail_fast;
 use super::member::unless_lost;
-use crate::Host;
-use crate::cross::commit::{self, Fate, with_ids};
+use crate::cross::commit::{self, CommitOutcome, with_ids};
 use crate::cross::transaction::TIMEOUT_MS;
-use crate::cross::{Call, request, send, send_all};
-use crate::host::{InFlight, join};
+use crate::cross::{Call, TransactionHost, request, send, send_all};
+use crate::futures::{InFlight, join};
 
-/// The yes votes.
+/// The shards' votes to commit a batch.
 #[derive(Default)]
 struct Tally {
-    /// Each with the generation of its ballot.
+    /// The shards that have voted to commit, each with the *generation* in its vote: the number of commit records that it has dropped
+    /// without their coordinator's acknowledgement. If the answer to a `RUN` is lost, `commit::decide` uses it to tell whether a missing
+    /// record proves that the batch has not run there.
     voters: Vec<(ShardId, u64)>,
     time: Timestamp,
     expires_at: Option<Timestamp>,
-    /// The other shards that may hold the batch.
+    /// The shards whose vote was lost. They may hold locks for the batch, and so must get a `RELEASE`.
     doubtful: Vec<ShardId>,
 }
 
-pub(super) async fn run(host: &impl Host, mut draft: Draft) {
+pub(super) async fn run(host: &impl TransactionHost, mut draft: Draft) {
     let (batcher, lane) = (host.batcher(), &host.batcher().writes);
-    // It may have fallen silent since the members joined.
+    // A shard may have become unresponsive since the members joined.
     let (mut silent, shards): (Vec<ShardId>, Vec<ShardId>) =
         (draft.parts.keys()).partition(|shard| lane.silence.is_silent(**shard));
     let id = TransactionId {
@@ -44,13 +45,14 @@ pub(super) async fn run(host: &impl Host, mut draft: Draft) {
         let mut argument = draft.parts[shard].units.stage_argument(id, terms, &shards);
         draft.put_receipts(*shard, &mut argument);
         let mut commands = request(&STAGE, &argument);
-        impatient(&mut commands);
+        fail_fast(&mut commands);
         lane.silence.ask(host, *shard, commands)
     };
     let start = host.monotonic();
     let mut late: InFlight<_> = shards.iter().map(stage).collect();
     let votes = commit::collect(host, &mut late, lane.silence.timeout(&shards)).await;
-    // Its members need another round, and then some time to send again.
+    // The batch's clients need a second round to commit, and about half a round to send their next commands. The next batch may wait for
+    // them.
     let round = host.monotonic().saturating_sub(start);
     let time = lane.wait_after(&shards, round, round * 3 / 2);
     let next = lane.end_round(host, draft.members.len(), time);
@@ -92,7 +94,7 @@ fn may_hold(vote: &Result<Reply<'_>, Refusal>) -> bool {
 impl Tally {
     fn count(
         &mut self,
-        host: &impl Host,
+        host: &impl TransactionHost,
         draft: &mut Draft,
         shard: ShardId,
         vote: Result<Reply<'static>, Refusal>,
@@ -127,7 +129,7 @@ impl Tally {
         draft.refuse_part(shard, verdict);
     }
 
-    async fn decide(self, host: &impl Host, id: TransactionId, draft: &mut Draft) {
+    async fn decide(self, host: &impl TransactionHost, id: TransactionId, draft: &mut Draft) {
         host.batcher().time.set(self.time);
         if self.expires_at.is_some_and(|at| at <= self.time) {
             draft.end(Some(Verdict::Unbatched));
@@ -141,7 +143,7 @@ impl Tally {
             trace(host, id, draft);
             let complete = |commands: &mut Commands, is_decided: bool| {
                 if !is_decided {
-                    impatient(commands);
+                    fail_fast(commands);
                 }
             };
             let decision = (&run, draft.publishes, draft.pops);
@@ -150,8 +152,8 @@ impl Tally {
                 draft.deliver(shard, replies.map(unless_lost));
             };
             match commit::decide(host, decision, &self.voters, complete, deliver).await {
-                Fate::Committed | Fate::Unknown => return draft.end(None),
-                Fate::Aborted(_) => draft.end(Some(Verdict::Silent)),
+                CommitOutcome::Committed | CommitOutcome::Unknown => return draft.end(None),
+                CommitOutcome::Aborted(_) => draft.end(Some(Verdict::Silent)),
             }
         }
         let releases = self
@@ -162,8 +164,9 @@ impl Tally {
     }
 }
 
-/// Shows each member's commands up to the last unit that writes.
-fn trace(host: &impl Host, id: TransactionId, draft: &Draft) {
+/// For each connection whose transactions the simulator traces, reports to the host its commands in this batch, up to its last command or
+/// MULTI that writes.
+fn trace(host: &impl TransactionHost, id: TransactionId, draft: &Draft) {
     for member in &draft.members {
         if let Some((client, units)) = &member.trace
             && let Some(last) = units[..member.accepted().len()].iter().rposition(|it| it.1)

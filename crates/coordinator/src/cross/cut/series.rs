@@ -1,44 +1,49 @@
-//! The regular cuts of the continuous backup. They need only the marks, and must pause writes briefly.
+//! The periodic consistent cuts of the continuous backup. They read no keys, only a *mark* of each shard: its version, log position and
+//! lock state. They may pause writes only briefly.
 //!
-//! A shard that runs slow scripts cannot answer within such a pause. So an overdue cut locks and marks the *slow* shards first,
-//! however long that takes, and pauses the others only between the two marks of those.
+//! A shard that runs slow scripts cannot answer within such a pause. So once a cut is *overdue*, it first locks the *slow* shards and takes
+//! their marks, however long that takes. It then locks the other shards, marks them twice and releases them, and marks the slow shards
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::time::Duration;
 
 use base::ShardId;
-use commands::cross::mark::Mark;
-use commands::cross::protocol::{self, RENEW};
+use engine::cross::mark::Mark;
+use engine::cross::protocol::{self, RENEW};
 use shard::Refusal;
 
 use super::super::{WAIT, WAITS_MAX, request, send};
 use super::{Cut, TIMEOUT, shards_of_store};
-use crate::host::{join, join_all, until, within};
-use crate::{Event, Host};
+use crate::futures::{join, join_all, until, within};
+use crate::host::{Event, Host};
 
-/// How often the locks of slow shards are awaited or renewed. They expire before a write that waits for them is refused.
+/// How many `WAIT` periods a cut may wait for the locks of slow shards, and how often it may renew them. This is less than `WAITS_MAX`, so
+/// the locks expire before a write that waits for them is refused.
 const HOLDS_MAX: u32 = WAITS_MAX - 5;
 
-/// What one cut passes on to the next.
+/// The state that carries over from one cut to the next.
 #[derive(Debug, Default)]
 pub(crate) struct CutSeries {
-    /// Those of the last cut. A lock is a log entry, so a shard that still has its version gets none.
+    /// Each shard's version in the last cut. A lock costs a log entry, so an unchanged shard is not locked.
     versions: BTreeMap<ShardId, (u64, u64)>,
     /// The shards that have held up an attempt since the last cut.
     slow: BTreeSet<ShardId>,
 }
 
 impl CutSeries {
-    /// The longest pause of the shards that are not slow. A cut that may take it is overdue.
+    /// The longest time for which a cut pauses the writes of the shards that are not slow. The caller raises its `limit` as a cut gets
+    /// later, and the cut is *overdue* once the limit reaches this value.
     pub(crate) const PAUSE_MAX: Duration = TIMEOUT;
 
-    /// Has the next attempt lock the idle shards too.
+    /// Makes the next attempt lock all shards, including those that have not changed since the last cut.
     pub(crate) fn forget_versions(&mut self) {
         self.versions.clear();
     }
 
-    /// Changes when a failure has shown how the next attempt can do better.
+    /// A summary of which shards the next attempt skips or locks first. The caller compares it to see whether a failure has changed that
+    /// plan.
     pub(crate) fn strategy(&self) -> (usize, usize) {
         (self.versions.len(), self.slow.len())
     }
@@ -59,7 +64,8 @@ impl CutSeries {
         cut.outwaits_scripts = true;
         let marks = cut.marks(host).await;
         cut.before = cut.finish(host, marks).await?;
-        // Another round would wait for the next script, and most likely find a change.
+        // If the cut is overdue and a shard is slow, go straight to locking. A second round of marks would wait for that shard's next
+        // script, and most likely find a change.
         let is_held_up = limit() >= CutSeries::PAUSE_MAX && !cut.slow.borrow().is_empty();
         if cut.holds(&cut.before, &cut.before)
             && (cut.shards.len() == 1 || !is_held_up && cut.end(host).await?)
@@ -132,10 +138,12 @@ impl CutSeries {
         let end = async { (judge.await, slow.release(host, &slow.holding).await).0 };
         let ((), outcome) = join(rest.release(host, &rest.holding), end).await;
         if outcome.is_ok() || is_full {
-            // A transaction that needs a full shard can keep its locks for any time.
+            // After a success, no shard counts as slow. Nor does one after a full disk: a transaction that needs the full shard can keep
+            // its locks on other shards indefinitely.
             self.slow.clear();
         } else if slow.waits_left == 0 || first.len() > 1 && host.monotonic() >= renewed_until {
-            // Writes have queued behind the cut for this long.
+            // The slow shards' writes have queued behind the cut for about `HOLDS_MAX * WAIT`. Give them as much time before the next
+            // attempt.
             self.slow.clear();
             host.sleep(HOLDS_MAX * WAIT).await;
         } else {
@@ -153,13 +161,14 @@ impl CutSeries {
     }
 }
 
-/// Never ends. A lock does not age while its shard runs a script, so this bounds only the wait of one slow shard for another.
+/// Renews the cut's locks on these shards up to `HOLDS_MAX` times, and never resolves. A lock's timeout does not run while its shard runs a
+/// script. So that limit only bounds how long one slow shard stays locked while the cut waits for another.
 async fn renew(host: &impl Host, cut: &Cut, shards: &[ShardId]) {
     let id = &protocol::ids_argument([cut.id]);
     let each = shards.iter().map(async |shard| {
         for _ in 0..HOLDS_MAX {
             host.sleep(WAIT).await;
-            // The marks show whether it was lost.
+            // A failure can be ignored: the marks show whether the lock was lost.
             send(host, *shard, request(&RENEW, id)).await.ok();
         }
     });

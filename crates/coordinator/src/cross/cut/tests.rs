@@ -4,14 +4,14 @@ use std::rc::Rc;
 use std::task::{self, Poll, Waker};
 
 use base::{Db, SlotMap};
-use commands::cross::protocol::RESOLVE;
-use commands::{Handler, Meter, ReadContext, WriteContext};
+use engine::cross::protocol::RESOLVE;
+use engine::{Handler, Meter, ReadContext, WriteContext};
 use keyspace::{Expiry, Holder, Settings, ShardState};
 use shard::{Commands, Response, Ticket};
 
 use super::*;
+use crate::Timers;
 use crate::cross::ask;
-use crate::{Batcher, Timers};
 
 const SHARDS: u32 = 40;
 const OTHER: TransactionId = TransactionId {
@@ -115,7 +115,7 @@ impl Cluster {
         self.entries.set(self.entries.get() + 1);
         let meter = Meter::default();
         let context = WriteContext::new(db, stamp, 0, &meter);
-        Ok(commands::apply(keyspace, command, &args, context).reply)
+        Ok(engine::apply(keyspace, command, &args, context).reply)
     }
 
     /// Runs an attempt whose read is `meanwhile`.
@@ -188,10 +188,6 @@ impl Host for Cluster {
 
     async fn broadcast(&self, _: &[u8]) -> Vec<Vec<u8>> {
         unreachable!("a cut sends no message")
-    }
-
-    fn batcher(&self) -> &Batcher {
-        unreachable!("a cut joins no batch")
     }
 
     fn adopt_settings(&self, _: Settings) {}

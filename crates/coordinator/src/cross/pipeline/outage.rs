@@ -1,8 +1,8 @@
 //! Bounds the wait of writes across shards while a shard has no leader.
 //!
-//! Their protocols take several steps, each with its own timeout, and share commits with the pops of other clients. The sum would
-//! exceed a client's timeout, and that client would send its writes again. So the pipeline is abandoned, like that of a coordinator
-//! that has died: its outcome is unknown, and recovery releases its locks.
+//! Such writes take several steps, each with its own timeout, and may share a commit with other clients' pops, which wait through an
+//! outage. The total wait would exceed a client's timeout, and that client would send its writes again. So the pipeline is abandoned as if
+//! its coordinator had died: its outcome is unknown, and recovery releases its locks.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -10,21 +10,20 @@ use std::time::Duration;
 
 use base::{ShardId, SlotMap};
 use bytes::Bytes;
-use commands::pops::{may_pop, stored_pops};
-use commands::transaction::{self, EXEC};
+use engine::pops::{may_pop, stored_pops};
+use engine::transaction::{self, EXEC};
 use keyspace::ShardState;
 
-use crate::Host;
-use crate::cross::Call;
+use crate::cross::{Call, TransactionHost};
 use crate::host::META;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A request that was not sent gets its definite error first.
+/// Added to the leader timeout, so that a request that was never sent fails first, with a definite error instead of `UNCERTAIN`.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// Resolves once a shard of these commands has had no leader for longer than a request waits for one, unless one of them may pop.
-/// `calls` has their log encoding, if any of them writes.
-pub(super) async fn lasts(host: &impl Host, slots: &SlotMap, calls: Option<&Bytes>) {
+/// Resolves once a shard of these commands has had no leader for longer than a request waits for one. `calls` has the commands in their log
+/// encoding, or is `None` if they only read. It never resolves for reads, or if a command may pop, since the popped data would be lost.
+pub(super) async fn lasts(host: &impl TransactionHost, slots: &SlotMap, calls: Option<&Bytes>) {
     if let Some((calls, timeout)) = calls.zip(host.leader_timeout())
         && slots.shards() > 1
     {
@@ -50,7 +49,7 @@ pub(super) async fn lasts(host: &impl Host, slots: &SlotMap, calls: Option<&Byte
     pending::<()>().await;
 }
 
-/// A command without keys counts for shard 0.
+/// Adds the owners of the commands' keys to `shards`. A command without keys adds shard 0.
 fn add_shards(calls: &[u8], slots: &SlotMap, shards: &mut BTreeSet<ShardId>) {
     for call in Call::all(calls) {
         if call.command.id == EXEC.id {
@@ -64,8 +63,8 @@ fn add_shards(calls: &[u8], slots: &SlotMap, shards: &mut BTreeSet<ShardId>) {
     }
 }
 
-/// Any local replica may have the text of a stored script.
-async fn any_pops(host: &impl Host, calls: &Bytes) -> bool {
+/// Whether one of the commands may pop. For a stored script that depends on its text, which any local replica may have, so all are asked.
+async fn any_pops(host: &impl TransactionHost, calls: &Bytes) -> bool {
     let pops = |calls: &[u8], state: Option<&ShardState>| {
         let stored = |name: &[u8]| state.and_then(|it| stored_pops(it, name)) == Some(true);
         Call::all(calls).any(|call| may_pop(call.command, &call.args, stored))

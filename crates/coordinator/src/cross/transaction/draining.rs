@@ -1,28 +1,27 @@
 //! Lets the queues for a transaction's locks drain before it joins them.
 //!
-//! An ordinary command needs a key for which nobody is queued. Workers that pop in a loop on several nodes would never leave such a moment
-//! to the commands that push.
+//! A command outside a transaction can only use a key whose lock queue is empty. Clients that pop in a loop on several nodes would keep the
+//! queue occupied, and starve the commands that push.
 
 use std::time::Duration;
 
 use base::ShardId;
-use commands::cross::Outcome;
-use commands::cross::protocol::{self, AWAIT, HOLDING};
+use engine::cross::Outcome;
+use engine::cross::protocol::{self, AWAIT, HOLDING};
 use keyspace::{Claim, Mode};
 
 use super::Transaction;
-use crate::Host;
-use crate::cross::{WAITS_MAX, ask};
-use crate::host::{join_all, within};
+use crate::cross::{TransactionHost, WAITS_MAX, ask};
+use crate::futures::{join_all, within};
 
-/// Before an attempt, it waits for so many transactions in a row.
+/// The most consecutive transactions to wait for before an attempt.
 const TURNS_MAX: usize = 2;
-/// It queues in any case after so many attempts, or so long.
+/// After this many attempts, or after `TIME_MAX`, the transaction queues regardless.
 const ATTEMPTS_MAX: u32 = 8;
 const TIME_MAX: Duration = Duration::from_secs(6);
 
 impl<'t> Transaction<'t> {
-    /// One for blocked clients. When its turn comes, it may pop from a key that it has only read so far.
+    /// Creates a transaction for blocked clients. It locks exclusively, since it may later pop from a key that it has only read so far.
     pub(in crate::cross) fn for_pops() -> Transaction<'t> {
         Transaction {
             read_mode: Mode::Exclusive,
@@ -30,10 +29,11 @@ impl<'t> Transaction<'t> {
         }
     }
 
-    /// Precedes each attempt of a transaction that began at `start`. Failures are left for the attempt to find.
+    /// Call this before each attempt of a transaction that began at `start`. It waits for the transactions that are queued for its keys,
+    /// and ignores failures, which the attempt will meet itself.
     pub(in crate::cross) async fn let_queues_drain(
         &mut self,
-        host: &impl Host,
+        host: &impl TransactionHost,
         attempt: u32,
         start: Duration,
     ) {
@@ -49,7 +49,8 @@ impl<'t> Transaction<'t> {
                 if !join_all(waits).await.contains(&true) {
                     break;
                 }
-                // Others have waited too, and only the first of them is to get the locks.
+                // Other transactions may have waited in the same way. Only the first should get the locks, so this one backs off if they
+                // are taken again.
                 self.gives_way = true;
             }
         };
@@ -59,8 +60,9 @@ impl<'t> Transaction<'t> {
     }
 }
 
-/// Waits for the last transaction in the queue of a claimed key. Returns whether there was one, and it has ended.
-async fn await_last(host: &impl Host, shard: ShardId, claim: &Claim) -> bool {
+/// Waits for the last transaction that holds or awaits the lock of one of the keys in `claim`. Returns whether there was one, and it has
+/// ended.
+async fn await_last(host: &impl TransactionHost, shard: ShardId, claim: &Claim) -> bool {
     let keys = Vec::from_iter(claim.locks().filter_map(|(key, _)| key));
     let holders = ask(host, shard, &HOLDING, &protocol::blockers_argument(&keys)).await;
     if let Ok(Outcome::Holders(ids)) = holders

@@ -1,37 +1,36 @@
-//! Ends a transaction that only reads, and has queued for all its locks. It needs format 3, in which a shard judges expiry by
-//! its own time too.
+//! Ends a read-only transaction that has queued for all its locks and got them. The reads use the transaction's timestamp, but each shard
+//! also checks their keys for expiry by its own clock.
 //!
-//! It held them all at one moment, so each shard that still has its locks shows that moment. The shards need not agree on an
-//! outcome: each reads and unlocks in one entry, and none keeps its locks for a slower one.
+//! The transaction held all locks at one moment, so each shard that still has its locks shows the state of that moment. The shards need not
+//! agree on an outcome: each reads and unlocks in one entry, and none keeps its locks for a slower one.
 
-use commands::cross::protocol::DECIDE;
+use engine::cross::protocol::DECIDE;
 use keyspace::TransactionId;
 
 use super::{Transaction, failure_of_vote, keep_worse};
-use crate::Host;
-use crate::cross::plan::{Failure, Plan};
-use crate::cross::{Context, ask_all};
+use crate::cross::split::{Failure, SplitRequest};
+use crate::cross::{Context, TransactionHost, ask_all};
 
 impl Transaction<'_> {
-    /// Whether the locks of this attempt cover all keys of the plan.
-    pub(super) fn holds_all(&self, plan: &Plan) -> bool {
-        plan.work.iter().all(|(shard, work)| {
+    /// Whether the locks of this attempt cover all keys of the split.
+    pub(super) fn holds_all(&self, split: &SplitRequest) -> bool {
+        split.work.iter().all(|(shard, work)| {
             self.claims.get(shard).is_some_and(|held| {
                 (work.claim().locks()).all(|(key, mode)| held.covers(key, mode))
             })
         })
     }
 
-    pub(super) async fn read_and_release<H: Host>(
+    pub(super) async fn read_and_release<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: TransactionId,
-        plan: &mut Plan,
+        split: &mut SplitRequest,
     ) -> Result<(), Failure> {
-        plan.time.get_or_insert(plan.until);
+        split.time.get_or_insert(split.until);
         let mut requests = Vec::new();
-        for shard in plan.work.keys() {
-            let mut request = self.proposal(context, (&DECIDE, id), plan, (*shard, &[]))?;
+        for shard in split.work.keys() {
+            let mut request = self.proposal(context, (&DECIDE, id), split, (*shard, &[]))?;
             request.set_caller(&context.client().caller);
             requests.push((*shard, request));
         }
@@ -41,7 +40,7 @@ impl Transaction<'_> {
             match vote.and_then(|vote| self.accept(context, vote)) {
                 Ok((_, replies)) => {
                     self.holding.retain(|held| *held != shard);
-                    plan.replies.insert(shard, replies);
+                    split.replies.insert(shard, replies);
                 }
                 Err(failure) => keep_worse(&mut result, failure),
             }

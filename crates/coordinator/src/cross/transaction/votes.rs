@@ -1,32 +1,31 @@
-//! The commit in which all participants vote (format 3).
+//! The commit in which all participants vote: each locks its keys and answers `PREPARE`, and `commit::decide` then runs the transaction.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base::ShardId;
-use commands::Reply;
-use commands::cross::Outcome;
-use commands::cross::commit::{Ballot, DONE, Run};
-use commands::cross::protocol::{PREPARE, RELEASE};
+use engine::Reply;
+use engine::cross::Outcome;
+use engine::cross::commit::{Ballot, DONE, Run};
+use engine::cross::protocol::{PREPARE, RELEASE};
 use keyspace::TransactionId;
 use shard::{Commands, Refusal};
 
 use super::{Transaction, failure_of_lost_reply, failure_of_vote, keep_worse};
-use crate::Host;
-use crate::cross::Context;
-use crate::cross::commit::{self, Fate};
-use crate::cross::plan::{Failure, Plan};
-use crate::host::{InFlight, join, join_all};
+use crate::cross::commit::{self, CommitOutcome};
+use crate::cross::split::{Failure, SplitRequest};
+use crate::cross::{Context, TransactionHost};
+use crate::futures::{InFlight, join, join_all};
 
-/// A shard gets a further millisecond for its vote for so many bytes of commands.
+/// The vote timeout grows by a millisecond for this many bytes of commands.
 const BYTES_PER_MS: usize = 20_000;
-/// How often a longer wait for votes looks whether it is still worth its locks.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// How often an extended wait for votes checks whether it should keep holding its locks.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 type Answer = (ShardId, Result<Reply<'static>, Refusal>);
 
-/// Waits until those of these shards that were silent take writes again.
-pub(super) async fn await_silent<H: Host>(
+/// Waits until the unresponsive ones among these shards accept writes again.
+pub(super) async fn await_silent<H: TransactionHost>(
     context: &Context<'_, H>,
     shards: impl Iterator<Item = ShardId>,
 ) -> Result<(), Failure> {
@@ -45,21 +44,22 @@ pub(super) async fn await_silent<H: Host>(
 }
 
 impl Transaction<'_> {
-    pub(super) async fn commit_by_votes<H: Host>(
+    pub(super) async fn commit_by_votes<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: TransactionId,
-        plan: &mut Plan,
+        split: &mut SplitRequest,
     ) -> Result<(), Failure> {
-        let voters = self.prepare_all(context, id, plan).await?;
-        // Other readers may have seen a key expire since speculation, and then read what this is about to write.
-        if plan.expires_at.is_some_and(|at| at <= plan.until) {
+        let voters = self.prepare_all(context, id, split).await?;
+        // A key that the transaction has read may have expired since its dry run. Other clients may have seen it expire, and then read the
+        // keys that this transaction is about to write, which no serial order would explain.
+        if split.expires_at.is_some_and(|at| at <= split.until) {
             return Err(self.failure(context, Outcome::Expiring));
         }
         self.confirm(context)?;
         let run = Run {
             id,
-            time: plan.time.unwrap_or(plan.until),
+            time: split.time.unwrap_or(split.until),
             skipped: Vec::new(),
         };
         let client = context.client();
@@ -69,13 +69,13 @@ impl Transaction<'_> {
                 commands.set_hang_up(context.timed_out.as_ref().unwrap_or(&client.hang_up));
             }
         };
-        let publishes = plan
+        let publishes = split
             .work
             .get(&ShardId(0))
-            .is_some_and(commands::cross::Work::publishes);
+            .is_some_and(engine::cross::Work::publishes);
         let deliver = |shard, replies: Option<Vec<Reply<'static>>>| {
             let whole = replies.filter(|replies| !replies.iter().any(Reply::is_halted));
-            plan.replies.extend(whole.map(|replies| (shard, replies)));
+            split.replies.extend(whole.map(|replies| (shard, replies)));
         };
         let is_awaited = !client.hang_up.is_set() && !client.caller.rediscovers;
         match commit::decide(
@@ -87,23 +87,24 @@ impl Transaction<'_> {
         )
         .await
         {
-            Fate::Committed => {
+            CommitOutcome::Committed => {
                 self.holding.clear();
-                context.written.extend(plan.written());
+                context.written.extend(split.written());
                 Ok(())
             }
-            Fate::Unknown => {
+            CommitOutcome::Unknown => {
                 self.holding.clear();
-                Err(failure_of_lost_reply(plan))
+                Err(failure_of_lost_reply(split))
             }
-            Fate::Aborted(Some(refusal)) => Err(failure_of_vote(context, refusal)),
-            Fate::Aborted(None) => Err(self.failure(context, Outcome::Expired)),
+            CommitOutcome::Aborted(Some(refusal)) => Err(failure_of_vote(context, refusal)),
+            CommitOutcome::Aborted(None) => Err(self.failure(context, Outcome::Expired)),
         }
     }
 
-    /// Sends requests of that size, which take locks. If a shard is silent, the attempt fails, and releases all others while it waits for
-    /// that one. The answers are in the order of the shards, and lack the replies of released ones.
-    pub(super) async fn ask_or_release<H: Host>(
+    /// Sends requests that take locks, and whose size is `bytes` in total. If a shard does not answer in time, the attempt fails, and
+    /// releases its locks on all other shards while it waits for that one. The answers are in shard order, and omit the replies of released
+    /// shards.
+    pub(super) async fn ask_or_release<H: TransactionHost>(
         &mut self,
         context: &Context<'_, H>,
         id: TransactionId,
@@ -117,13 +118,13 @@ impl Transaction<'_> {
         let usual = silence.timeout(&shards) + Duration::from_millis((bytes / BYTES_PER_MS) as u64);
         let start = host.monotonic();
         let mut votes = commit::collect(host, &mut late, usual).await;
-        // A shard that is only slow has a leader.
+        // Keep waiting for shards that are merely slow, and still have a leader.
         while !late.is_empty()
             && host.monotonic() < start + self.vote_timeout
             && votes.iter().all(|(_, vote)| vote.is_ok())
             && shards.iter().all(|shard| host.is_led(*shard))
         {
-            votes.extend(commit::collect(host, &mut late, LOOK_INTERVAL).await);
+            votes.extend(commit::collect(host, &mut late, CHECK_INTERVAL).await);
         }
         let mut result = Ok(());
         if !late.is_empty() {
@@ -137,7 +138,11 @@ impl Transaction<'_> {
                     votes.extend(late.next().await);
                 }
             };
-            join(context.tell(&RELEASE, id, &Vec::from_iter(released)), rest).await;
+            join(
+                context.ask_each(&RELEASE, id, &Vec::from_iter(released)),
+                rest,
+            )
+            .await;
             self.vote_timeout = 2 * host.monotonic().saturating_sub(start);
             result = Err(Failure::Again);
         }
@@ -145,18 +150,20 @@ impl Transaction<'_> {
         (votes, result)
     }
 
-    /// Returns the participants, each with the generation of its ballot.
-    async fn prepare_all<H: Host>(
+    /// Sends `PREPARE` to all participants. If all vote to commit, returns them, each with the *generation* in its vote: the number of
+    /// commit records that it has dropped without their coordinator's acknowledgement. If the answer to a `RUN` is lost, `commit::decide`
+    /// uses it to tell whether a missing record proves that the transaction has not run there.
+    async fn prepare_all<H: TransactionHost>(
         &mut self,
         context: &mut Context<'_, H>,
         id: TransactionId,
-        plan: &mut Plan,
+        split: &mut SplitRequest,
     ) -> Result<Vec<(ShardId, u64)>, Failure> {
-        let shards = Vec::from_iter(plan.work.keys().copied());
+        let shards = Vec::from_iter(split.work.keys().copied());
         await_silent(context, shards.iter().copied()).await?;
         let (mut requests, mut bytes) = (Vec::new(), 0);
         for shard in &shards {
-            let request = self.proposal(context, (&PREPARE, id), plan, (*shard, &shards))?;
+            let request = self.proposal(context, (&PREPARE, id), split, (*shard, &shards))?;
             bytes += request.size_bytes();
             requests.push((*shard, request));
         }
@@ -170,8 +177,8 @@ impl Transaction<'_> {
             }
             let failure = match ballot {
                 Ok(Ok(ballot)) => {
-                    plan.until = plan.until.max(ballot.time);
-                    plan.expires_at = plan.expires_at.into_iter().chain(ballot.expires_at).min();
+                    split.until = split.until.max(ballot.time);
+                    split.expires_at = split.expires_at.into_iter().chain(ballot.expires_at).min();
                     voters.push((shard, ballot.generation));
                     continue;
                 }

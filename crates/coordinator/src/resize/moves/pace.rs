@@ -1,29 +1,31 @@
-//! Sizes the batches and pages of slot moves by the links and disks that they cross.
+//! Chooses the sizes for slot moves from the measured speed of the links and disks. A *batch* is the slots that move in one transaction,
+//! and it is sent in *pages*. The *window* is the bytes of the pages in flight.
 //!
-//! A batch takes about six commits besides its data, so its size is proportional to the time of a commit. The pages in flight grow
-//! until they queue somewhere, which shows in their latency. Sizes are multiples of a unit, and are one unit on a fast, near cluster.
+//! A batch takes about six commits besides its data, so its size is made proportional to the time of a commit. The window grows until pages
+//! queue somewhere, which shows in their latency. Sizes are multiples of a *unit*, and are one unit if commits are fast.
 
 use std::time::Duration;
 
 use base::{Prefix, SlotRange};
 
-/// A batch gets one unit for each such part of a commit's time.
+/// A batch gets one unit per this much commit latency.
 const TIME_PER_UNIT: Duration = Duration::from_micros(250);
-/// It gets at most one key for each such part, because the target installs them in one step.
+/// A batch gets at most one key per this much commit latency, because the target installs all keys in one step.
 const TIME_PER_KEY: Duration = Duration::from_nanos(250);
 const BATCH_UNITS_MAX: usize = 128;
 /// Staged pages count towards the target's memory limit, so a batch or a window is at most this fraction of it.
 const DATA_LIMIT_DIVISOR: u64 = 128;
-/// A single slot with fewer keys tells nothing about the size of the others' keys.
+/// A single slot with fewer keys is too small a sample for the average key size.
 const SAMPLE_KEYS: usize = 64;
 const WINDOW_UNITS_MIN: usize = 2;
 const WINDOW_UNITS_MAX: usize = 32;
 /// A window has at least this many pages.
 const WINDOW_PAGES: usize = 4;
-/// Under the lock, a page may list ten times as many keys.
+/// The size limit of a page that is read while the slots are locked, in units. Such a page may list ten times as many keys as another page
+/// of its size, because it names the unchanged ones without their values.
 const LOCKED_PAGE_UNITS: usize = 2;
 
-/// What the moves of one resize have measured.
+/// The measurements from the moves of one resize, and the sizes derived from them.
 #[derive(Clone, Copy, Debug)]
 pub struct Pace {
     unit_bytes: usize,
@@ -33,14 +35,15 @@ pub struct Pace {
     fastest_page: Option<Duration>,
     /// The shortest read of a page.
     fastest_read: Option<Duration>,
-    /// The usual size of a key with its value in that family; 0 if unknown.
+    /// The key family (key prefix) being moved, and the typical size of one of its keys with its value; 0 if unknown.
     key_bytes: (Prefix, usize),
-    /// The most that the memory of the nodes allows.
+    /// The most units that the nodes' memory limit allows.
     memory_units: usize,
-    /// Lower after a batch has failed.
+    /// The limit of a batch in units. It is lowered after a failure.
     ceiling_units: usize,
     window_bytes: usize,
-    /// The target had no room for both passes of the last batch.
+    /// The last batch was copied twice, before and under its lock, and the target lacked the memory for that. The next attempt skips the
+    /// first copy.
     pub(super) skips_early_pass: bool,
 }
 
@@ -51,10 +54,10 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// The unit of the default.
+    /// The default unit.
     pub const UNIT_BYTES: usize = 512 << 10;
 
-    /// Only tests have another unit than the default.
+    /// Creates a pace with this unit. Only tests differ from the default.
     pub fn new(unit_bytes: usize) -> Pace {
         let unit_bytes = unit_bytes.max(1);
         Pace {
@@ -70,7 +73,7 @@ impl Pace {
         }
     }
 
-    /// A node evicts keys or refuses writes with so much data.
+    /// Sets the data size at which a node evicts keys or refuses writes.
     pub fn set_data_limit(&mut self, bytes: u64) {
         let units = bytes / DATA_LIMIT_DIVISOR / Pace::UNIT_BYTES as u64;
         self.memory_units = units.min(BATCH_UNITS_MAX as u64) as usize;
@@ -84,7 +87,7 @@ impl Pace {
         };
     }
 
-    /// The next batches are of that family.
+    /// Sets the key family of the next batches.
     pub(super) fn begin(&mut self, family: Prefix) {
         if self.key_bytes.0 != family {
             self.key_bytes = (family, 0);
@@ -106,7 +109,8 @@ impl Pace {
     }
 
     pub(super) fn page_bytes(&self, is_locked: bool) -> usize {
-        // Pages are read one after another, so they must be large if the source is far. Otherwise small ones keep the link busier.
+        // Pages are read one after another, so if reads from the source are slow, only large pages can fill the window. Otherwise small
+        // ones keep the link busier.
         let times = self.fastest_page.zip(self.fastest_read);
         let reads = times.map_or(0, |(page, read)| page.div_duration_f64(read) as usize);
         let bytes = (self.window_bytes / reads.max(WINDOW_PAGES)).max(self.unit_bytes);
@@ -116,7 +120,7 @@ impl Pace {
         }
     }
 
-    /// With so many bytes of pages in flight, no further page is read.
+    /// The bytes of pages in flight at which no further page is read.
     pub(super) fn window_bytes(&self) -> usize {
         self.window_bytes
     }
@@ -125,19 +129,20 @@ impl Pace {
         self.fastest_commit = Some(self.fastest_commit.map_or(took, |it| it.min(took)));
     }
 
-    /// The source has returned a page that is not its last.
+    /// Records the latency of reading a page other than the last from the source.
     pub(super) fn note_read(&mut self, took: Duration) {
         self.fastest_read = Some(self.fastest_read.map_or(took, |it| it.min(took)));
     }
 
-    /// The target has committed a page.
+    /// Records the latency of committing a page at the target, and adapts the window.
     pub(super) fn note_page(&mut self, bytes: usize, took: Duration) {
         if bytes < self.unit_bytes {
             return;
         }
         let fastest = self.fastest_page.map_or(took, |it| it.min(took));
         self.fastest_page = Some(fastest);
-        // In between, a slow sync is as likely as a queue.
+        // Grow the window while pages are fast, and shrink it once they queue. At two to three times the fastest latency, keep it: the
+        // cause may as well be a slow sync.
         let window = match took {
             _ if took < 2 * fastest => self.window_bytes + bytes,
             _ if took < 3 * fastest => self.window_bytes,
@@ -148,10 +153,10 @@ impl Pace {
             window.clamp(WINDOW_UNITS_MIN * self.unit_bytes, most * self.unit_bytes);
     }
 
-    /// A batch has moved.
+    /// Records a batch that has moved.
     pub(super) fn note_batch(&mut self, (slots, bytes): (SlotRange, usize), keys: usize) {
         if keys >= if slots.count() > 1 { 1 } else { SAMPLE_KEYS } {
-            // A few large values must not make the next batch take too many small ones.
+            // Let the estimate at most double. A few large values must not inflate it, or the next batch could take too many small keys.
             let (before, average) = (self.key_bytes.1, bytes / keys);
             self.key_bytes.1 = if before > 0 {
                 average.min(2 * before)
@@ -163,7 +168,7 @@ impl Pace {
             BATCH_UNITS_MAX.min(self.ceiling_units + self.ceiling_units.div_ceil(4));
     }
 
-    /// A batch of that size has failed, perhaps for its size or that of its pages.
+    /// Shrinks the sizes after a batch has failed, perhaps because it or its pages were too large.
     pub(super) fn note_failure(&mut self, bytes: usize) {
         if bytes > self.unit_bytes {
             self.ceiling_units = self.ceiling_units.min(bytes / self.unit_bytes / 4);

@@ -4,8 +4,10 @@ use base::KeyFilter;
 
 use super::*;
 use crate::StateDigest;
+use crate::tier::Fetch;
+use crate::tier::attempt;
+use crate::tier::take_damage;
 use crate::tier::testing::MemoryStore;
-use crate::tier::{Fetch, attempt, take_damage};
 
 const PAGE_BYTES: usize = 64 << 10;
 const JOBS: u64 = 1000;
@@ -16,10 +18,10 @@ fn produce(state: &mut ShardState, number: u64) {
         format!("{number:08}").repeat(250).into_bytes(),
         StreamId { ms: number, seq: 1 },
     );
-    let list = state.change_list(db(), b"list", Absent::Make, |it| {
+    let list = state.change_list(db(), b"list", Absent::Create, |it| {
         it.push(End::Head, &[&job]);
     });
-    let stream = state.change_stream(db(), b"stream", Absent::Make, |it| {
+    let stream = state.change_stream(db(), b"stream", Absent::Create, |it| {
         it.append(id, &[b"f", &job]);
     });
     assert!(list.is_ok() && stream.is_ok());
@@ -30,7 +32,7 @@ fn backlog() -> (ShardState, ShardState) {
     let (mut source, target) = pair();
     (0..JOBS).for_each(|number| produce(&mut source, number));
     source.append(db(), b"string", &[5; 1_000_000]).unwrap();
-    let hash = source.change_hash(db(), b"hash", Absent::Make, |hash| {
+    let hash = source.change_hash(db(), b"hash", Absent::Create, |hash| {
         (0..200).for_each(|field| _ = hash.set(&[field], &[field; 1000]));
     });
     hash.unwrap();
@@ -123,8 +125,9 @@ fn a_busy_backlog_moves_in_little_memory_and_is_not_read_under_the_lock() {
         );
 
         (JOBS..JOBS + 10).for_each(|number| produce(&mut source, number));
-        let popped = source.change_list(db(), b"list", Absent::Make, |it| drop(it.pop(End::Tail)));
-        let changed = source.change_hash(db(), b"hash", Absent::Make, |it| it.remove(&[7]));
+        let popped =
+            source.change_list(db(), b"list", Absent::Create, |it| drop(it.pop(End::Tail)));
+        let changed = source.change_hash(db(), b"hash", Absent::Create, |it| it.remove(&[7]));
         assert!(
             popped.is_ok() && changed.is_ok() && source.append(db(), b"string", b"more").is_ok()
         );

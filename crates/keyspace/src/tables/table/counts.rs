@@ -1,8 +1,8 @@
-//! How many entries each of many subtables has, so that an entry is found by its number without a look at all of them.
+//! The entry counts of many subtables, for finding the nth entry in logarithmic time.
 
-use crate::memory::size_class;
+use crate::allocation::size_class;
 
-/// A Fenwick tree: the place `n` has the sum of the subtables from `n & (n + 1)` to `n`.
+/// A Fenwick tree: index `n` holds the total of the subtables from `n & (n + 1)` to `n`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Counts(pub(super) Vec<usize>);
 
@@ -22,7 +22,7 @@ impl Counts {
         size_class(self.0.capacity() * size_of::<usize>())
     }
 
-    /// A subtable had `before` entries and has `after` now.
+    /// Records that a subtable went from `before` to `after` entries.
     pub(super) fn change(&mut self, part: usize, before: usize, after: usize) {
         let mut at = part;
         while before != after
@@ -33,8 +33,7 @@ impl Counts {
         }
     }
 
-    /// The subtable that has the entry of that number, and the number that it has there. Beyond the last one, there is no
-    /// such subtable.
+    /// Returns the subtable that holds entry `index`, and the index within it. If `index` is too large, the subtable is out of range.
     pub(super) fn find(&self, index: usize) -> (usize, usize) {
         let (mut part, mut left) = (0, index);
         let mut step = self.0.len().next_power_of_two();

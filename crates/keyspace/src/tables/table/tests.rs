@@ -1,9 +1,11 @@
-//! Tables as they grow, shrink and are parted.
+//! Tests of tables as they grow, shrink and split.
 
 use super::*;
-use crate::memory::access::Access;
-use crate::tables::entry::{Head, Item};
-use crate::types::value::{Encoding, Kind};
+use crate::access::Access;
+use crate::entry::Head;
+use crate::entry::Item;
+use crate::values::kind::Encoding;
+use crate::values::kind::Kind;
 
 type Items = Table<Box<[Item]>>;
 
@@ -88,7 +90,7 @@ fn removals_in_hash_order_seldom_rebuild_the_table() {
 }
 
 #[test]
-fn the_order_does_not_tell_the_history() {
+fn the_order_does_not_depend_on_the_history() {
     let (mut pruned, mut grown) = (Items::default(), Items::default());
     for i in 0..30_000_u32 {
         insert(&mut pruned, &i.to_le_bytes());
@@ -147,11 +149,11 @@ fn a_range_holds_what_lies_within() {
 }
 
 #[test]
-fn an_empty_place_is_no_candidate() {
+fn an_empty_bucket_is_no_candidate() {
     for first in 0..50_u32 {
         let mut table = Items::default();
         for i in 0..100 {
-            // The least hash has the tag that empty places have.
+            // The smallest hash has the same tag as an empty bucket.
             let candidate = table.subtable(0).candidate(0).map(|(_, item)| item);
             assert!(candidate.is_none_or(|item| !item.is_empty()));
             insert(&mut table, &(first * 100 + i).to_le_bytes());
@@ -160,7 +162,7 @@ fn an_empty_place_is_no_candidate() {
 }
 
 #[test]
-fn what_comes_in_the_order_of_its_hashes_is_found() {
+fn keys_inserted_in_hash_order_are_found() {
     let mut source = Items::default();
     for i in 0..20_000_u32 {
         insert(&mut source, &i.to_le_bytes());

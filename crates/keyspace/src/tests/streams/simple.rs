@@ -1,17 +1,20 @@
-//! Streams as simple as can be, and random changes of them.
+//! A minimal reference model of a stream, and random changes to it.
 
 use std::collections::BTreeMap;
 
 use base::{Db, Format, Timestamp};
 use proptest::prelude::*;
 
-use crate::tests::model::{Content, Model, Value};
-use crate::tests::operations::{Field, field};
+use crate::tests::model::Content;
+use crate::tests::model::Model;
+use crate::tests::model::Value;
+use crate::tests::operations::Field;
+use crate::tests::operations::field;
 use crate::{Absent, Encoding, Idmp, ShardState, Stream, StreamId, Trim, TrimWork, WrongKind};
 
 type Pairs = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// A stream as simple as can be.
+/// A minimal reference model of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::tests) struct Simple {
     entries: BTreeMap<StreamId, Pairs>,
@@ -28,10 +31,10 @@ pub(in crate::tests) struct Simple {
 struct SimpleGroup {
     last_id: StreamId,
     entries_read: Option<u64>,
-    /// To whom, when, how often.
+    /// The consumer, delivery time and delivery count of each pending entry.
     pending: BTreeMap<StreamId, (Option<Vec<u8>>, Timestamp, u64)>,
     claim_order: Vec<StreamId>,
-    /// When they were seen and active.
+    /// The seen and active times of each consumer.
     consumers: BTreeMap<Vec<u8>, (Timestamp, Option<Timestamp>)>,
 }
 
@@ -52,7 +55,7 @@ impl SimpleGroup {
 }
 
 impl Simple {
-    /// What a stream shows of itself, by all of its means.
+    /// Reads a stream into the model through all of its accessors.
     pub(in crate::tests) fn of(stream: Stream<'_>) -> Simple {
         let all = || stream.range(StreamId::MIN, StreamId::MAX);
         let ids: Vec<StreamId> = all().map(|entry| entry.id).collect();
@@ -150,7 +153,7 @@ fn next_id(last: StreamId, after_ms: u8) -> StreamId {
     }
 }
 
-/// The id of that number, counted round; one that is not there if there are none.
+/// The id at `number` modulo the count, or a missing id if there are none.
 fn nth(ids: impl Iterator<Item = StreamId>, number: usize) -> StreamId {
     let ids: Vec<StreamId> = ids.collect();
     let id = number.checked_rem(ids.len()).map(|number| ids[number]);
@@ -160,7 +163,7 @@ fn nth(ids: impl Iterator<Item = StreamId>, number: usize) -> StreamId {
 /// A change of a stream, for the random operations.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::tests) enum StreamChange {
-    /// So many entries, so many ms apart.
+    /// Appends a number of entries, a given number of milliseconds apart.
     Append(u8, u8, Field),
     Delete(usize),
     MaxLen(u8),
@@ -169,7 +172,7 @@ pub(in crate::tests) enum StreamChange {
     RaiseLastId(u8),
     MakeGroup(bool, usize),
     RemoveGroup(bool),
-    /// What the group has not yet read, at most so much, to a consumer.
+    /// Delivers a limited number of unread entries to a consumer.
     Deliver(bool, Field, u8),
     Acknowledge(bool, usize),
     RemoveConsumer(bool, Field),
@@ -232,9 +235,9 @@ impl StreamChange {
         key: &[u8],
     ) -> Result<usize, WrongKind> {
         let absent = if self.makes() {
-            Absent::Make
+            Absent::Create
         } else {
-            Absent::Leave
+            Absent::Skip
         };
         let now = keyspace.stamp();
         let done = keyspace.change_stream(db, key, absent, |stream| {
@@ -487,7 +490,7 @@ impl Simple {
         let ids: Vec<StreamId> = ids.take(count.into()).copied().collect();
         let len = self.entries.len();
         for &id in &ids {
-            // What was deleted in the midst makes it unknown how much was read, unless it is the last.
+            // A deletion in the middle makes the read count unknown, unless this is the last entry.
             let hole = self.max_deleted_id >= id && self.max_deleted_id > StreamId::MIN;
             let first = *self.entries.keys().next()?;
             let whole = self.max_deleted_id < first || self.max_deleted_id == StreamId::MIN;

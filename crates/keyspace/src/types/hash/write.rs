@@ -1,41 +1,57 @@
-//! Changing a hash. A field that has expired by the stamp counts as absent, and is removed when a write meets it.
+//! Modifies a hash. A field that has expired by the shard's time counts as absent, and is removed when a write touches it.
 
 use base::Timestamp;
+use search::source::Touched;
 
-use super::{Form, Hash, triples};
+use super::Hash;
+use crate::entry::hash_form::Form;
 use crate::events::FieldNames;
+use crate::tables::buckets::Bucket;
 use crate::tables::deadlines::FIELD_EXPIRY_MAX;
-use crate::tables::places::Placed;
 use crate::types::collection::ValueMut;
-use crate::types::limits::Limits;
-use crate::types::members::Members;
-use crate::types::object::Object;
-use crate::types::packed::{ELEMENTS_MAX, Element, Encoded};
-use crate::types::value::{Encoding, Expiry};
+use crate::values::kind::{Encoding, Expiry};
+use crate::values::limits::Limits;
+use crate::values::members::Members;
+use crate::values::object::Object;
+use crate::values::packed::{ELEMENTS_MAX, Element, Encoded};
+use crate::values::triples;
 
-// One field beyond the limit is added before a hash is unpacked.
+// A packed hash briefly holds one field more than the limit before it is converted to a table. Its three elements per field must fit.
 const _: () = assert!((Limits::PACKED_ELEMENTS_MAX / 2 + 1) * 3 <= ELEMENTS_MAX);
 
 /// A hash that is being changed; see [`change_hash`](crate::Keyspace::change_hash).
 pub struct HashMut<'a> {
-    pub(super) value: ValueMut<'a>,
-    stamp: Timestamp,
-    /// Fields with equal expiries keep the order in which they are set. Commands put the newest first, as Redis does.
-    pub(super) is_loading: bool,
+    pub(crate) value: ValueMut<'a>,
+    pub(crate) stamp: Timestamp,
+    /// Set while a hash is built from stored data. In a packed hash, fields with equal expiries then keep their insertion order.
+    /// Otherwise the newest of them comes first, as in Redis.
+    pub(crate) is_loading: bool,
     /// The expired fields that were removed.
-    pub(super) expired: FieldNames,
-    /// How many expiries were set.
-    pub(super) scheduled: usize,
+    pub(crate) expired: FieldNames,
+    /// The number of field expiries that were set. The next sweep of expired fields is allowed to remove at least that many, so that they
+    /// cannot pile up.
+    pub(crate) scheduled: usize,
+    /// The fields that were written, if a search index covers the key.
+    pub(crate) touched: Option<Box<Touched>>,
 }
 
 impl<'a> HashMut<'a> {
-    pub(super) fn new(value: ValueMut<'a>, stamp: Timestamp, expired: FieldNames) -> HashMut<'a> {
+    pub(crate) fn new(value: ValueMut<'a>, stamp: Timestamp, expired: FieldNames) -> HashMut<'a> {
         HashMut {
             value,
             stamp,
             is_loading: false,
             expired,
             scheduled: 0,
+            touched: None,
+        }
+    }
+
+    /// Each method that changes a live field must call this.
+    #[inline]
+    pub(crate) fn touch(&mut self, field: &[u8]) {
+        if let Some(touched) = &mut self.touched {
+            touched.add_field(field);
         }
     }
 
@@ -44,17 +60,17 @@ impl<'a> HashMut<'a> {
         self.read().get(field)
     }
 
-    /// How many fields it has.
+    /// The number of live fields.
     pub fn len(&self) -> usize {
         self.read().len()
     }
 
-    /// Whether it has none. If so at the end, the key is removed.
+    /// Whether the hash has no live fields. If it is empty after the change, the key is removed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The hash as it is now.
+    /// A read-only view of the current content.
     pub fn read(&self) -> Hash<'_> {
         Hash::of(self.value.entry(), self.value.hasher, self.stamp)
     }
@@ -64,9 +80,10 @@ impl<'a> HashMut<'a> {
         self.set_with_expiry(field, value, Expiry::Clear)
     }
 
-    /// Sets a field; true if it is new. With an expiry at or before the stamp, the field is absent afterwards. One beyond
-    /// [`FIELD_EXPIRY_MAX`] is lowered to that. Format 1 cannot hold [`Expiry::At`].
+    /// Sets a field, and returns true if it is new. An expiry at or before the shard's time removes the field. An expiry beyond
+    /// [`FIELD_EXPIRY_MAX`] is clamped. Log format 1 does not support [`Expiry::At`].
     pub fn set_with_expiry(&mut self, field: &[u8], value: &[u8], mut expiry: Expiry) -> bool {
+        self.touch(field);
         if self.value.run().is_some() && !self.fits(field, value) {
             self.unpack();
         }
@@ -100,6 +117,7 @@ impl<'a> HashMut<'a> {
         if self.get(field).is_none() {
             return false;
         }
+        self.touch(field);
         let expires_at = expires_at.map(|at| at.min(FIELD_EXPIRY_MAX));
         if let Some(at) = expires_at {
             self.allow_expiry();
@@ -123,6 +141,7 @@ impl<'a> HashMut<'a> {
 
     /// Removes a field; false when it is absent.
     pub fn remove(&mut self, field: &[u8]) -> bool {
+        self.touch(field);
         let hasher = self.value.hasher;
         self.value.save_member(field);
         if let Some(Object::Members(members)) = self.value.object_mut() {
@@ -146,7 +165,7 @@ impl<'a> HashMut<'a> {
     }
 
     /// Removes at most `limit` expired fields, the earliest first.
-    pub(super) fn sweep(&mut self, limit: usize) {
+    pub(crate) fn sweep(&mut self, limit: usize) {
         let count = self.read().expired_len().min(limit);
         let hasher = self.value.hasher;
         self.value.save_whole();
@@ -163,7 +182,8 @@ impl<'a> HashMut<'a> {
         }
     }
 
-    /// Whether a field that was replaced or removed, given by its expiry, was there for readers.
+    /// Whether a field that was just replaced or removed was live. `old` is `None` if the field was not stored, and otherwise holds its
+    /// expiry. If it had expired, adds it to `expired` for the `hexpired` event.
     fn was_live(&mut self, field: &[u8], old: Option<Option<Timestamp>>) -> bool {
         let has_expired = old.flatten().is_some_and(|at| at <= self.stamp);
         if has_expired {
@@ -172,7 +192,7 @@ impl<'a> HashMut<'a> {
         old.is_some() && !has_expired
     }
 
-    /// True if the field was stored before.
+    /// Sets a field in a packed hash without expiries. Returns true if the field was stored before.
     fn set_pair(&mut self, field: &[u8], value: &[u8]) -> bool {
         let packed = self.value.packed();
         let (field, value) = (Encoded::of(field), Encoded::of(value));
@@ -191,7 +211,7 @@ impl<'a> HashMut<'a> {
         false
     }
 
-    /// Returns the former expiry if the field was stored before.
+    /// Sets a field in a packed hash with expiries. Returns its former expiry if the field was stored before.
     fn set_triple(
         &mut self,
         field: &[u8],
@@ -223,8 +243,8 @@ impl<'a> HashMut<'a> {
         old_expiry
     }
 
-    /// Changes to the encoding that can hold expiries. A table takes constant time for that.
-    pub(super) fn allow_expiry(&mut self) {
+    /// Switches to the encoding that supports field expiries. For a table, this takes constant time.
+    pub(crate) fn allow_expiry(&mut self) {
         if self.value.entry().may_have_field_expiry() {
             return;
         }
@@ -240,14 +260,14 @@ impl<'a> HashMut<'a> {
         self.value.set_run(Encoding::ListpackEx, &run);
     }
 
-    /// Whether both may stand in a packed hash.
-    fn fits(&self, field: &[u8], value: &[u8]) -> bool {
+    /// Whether the field and the value are short enough for a packed hash.
+    pub(crate) fn fits(&self, field: &[u8], value: &[u8]) -> bool {
         let most = self.value.limits.hash_max_listpack_value;
         field.len() <= most && value.len() <= most
     }
 
     fn unpack(&mut self) {
-        // Expired fields move along, so that the sweep still reports them.
+        // Keep expired fields, so that the sweep still reports them.
         let hash = Hash::of(self.value.entry(), self.value.hasher, Timestamp::ZERO);
         let (encoding, mut members) = match hash.form {
             Form::Triples(_) => (Encoding::HashtableEx, Members::default().with_expiries()),
@@ -264,7 +284,7 @@ impl<'a> HashMut<'a> {
 }
 
 impl Expiry {
-    /// The expiry of a field after a write. One that has passed is not kept: the field is a new one.
+    /// The expiry of a field after a write. An expiry that has passed is not kept, because the field then counts as new.
     fn applied_to(self, old: Option<Timestamp>, stamp: Timestamp) -> Option<Timestamp> {
         match self {
             Expiry::Clear => None,
@@ -274,8 +294,8 @@ impl Expiry {
     }
 }
 
-/// So many fields may be packed.
-fn most_packed(limits: &Limits) -> usize {
+/// The maximum number of fields in a packed hash.
+pub(crate) fn most_packed(limits: &Limits) -> usize {
     limits
         .hash_max_listpack_entries
         .min(Limits::PACKED_ELEMENTS_MAX / 2)

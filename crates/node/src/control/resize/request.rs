@@ -13,57 +13,51 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base::{FAMILIES_MAX, Feature, NodeId, Prefix, ShardId};
-use meta::{
-    Choice, ClusterMap, Layout, PlanConfig, Rules, SHARDS_MAX, SlotMove, Workload, place_new_shards,
+use base::{FAMILIES_MAX, NodeId, Prefix, ShardId};
+use cluster_map::{
+    Choice, ClusterMap, Layout, Observed, PlanConfig, Rules, SHARDS_MAX, SlotMove, Workload,
+    place_new_shards,
 };
 use serde_json::{Value, json};
 
 use super::{Goal, Request, target_of};
+use crate::control::placement;
 use crate::control::placement::limit_allows;
-use crate::control::placement::maxmemory;
-use crate::control::{AdminCommand, Control};
+use crate::control::resize::Resizer;
+use crate::control::view::View;
 use crate::memory::replica_limit_bytes;
 use crate::memory::tiers::stored_limit_bytes;
 
-/// A request that the map has not taken by then is forgotten.
+/// Timeout for a request that has not reached the map.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Slots that a node receives are in its log, and then in a snapshot too.
+/// How many times the slots that a node receives take up disk space: they are in its log, and then in a snapshot too.
 const DISK_COPIES: u64 = 2;
-/// A larger slot is a move of its own. With tiering, its pages and its new values are on the disk beside the old ones.
+/// A slot larger than this is moved on its own. During that move, a receiver with tiering has the slot on disk twice: as the transferred
+/// pages, and as the new values, in addition to its existing data.
 const LARGE_SLOT_BYTES: u64 = 64 << 20;
 
-/// What a resize means for one node, if no replica moves meanwhile.
+/// The effect of a resize on one node, if no replica moves meanwhile.
 #[derive(Clone, Copy, Debug, Default)]
 struct Forecast {
     before: u64,
     after: u64,
-    /// The most data that it takes, before and after.
+    /// The node's data limit before and after the resize.
     limits: [Option<u64>; 2],
     limit_allows: &'static str,
     disk_needed: u64,
     disk_free: Option<u64>,
-    /// The largest [large slot](LARGE_SLOT_BYTES) that it receives.
+    /// The size of the largest [large slot](LARGE_SLOT_BYTES) that the node receives.
     slot_bytes: u64,
-    /// With tiering, the most data that it takes if all can spill.
+    /// With tiering, the node's data limit if all data can spill.
     stored_limit: Option<u64>,
 }
 
-impl Control {
-    /// Refuses on the node that was asked, as a leader of format 1 could not read the request.
-    pub(in crate::control) fn refuse_resize(&self, command: &AdminCommand) -> Option<String> {
-        let (feature, text) = match command {
-            AdminCommand::Resize { .. } => (Feature::Resize, "a resize needs format 2"),
-            AdminCommand::Families { .. } => (Feature::Families, "key families need format 3"),
-            _ => return None,
-        };
-        let is_old = self.map.as_ref()?.format().lacks(feature);
-        is_old.then(|| format!("ERR {text}; upgrade all nodes first"))
-    }
-
+impl Resizer {
     /// Answers [`AdminCommand::Resize`], and [`AdminCommand::Families`] with a change.
-    pub(in crate::control) fn request_resize(
+    pub(in crate::control) fn request(
         &mut self,
+        view: &View,
+        observed: &Observed,
         map: &ClusterMap,
         goal: Goal,
         dry_run: bool,
@@ -74,32 +68,26 @@ impl Control {
                 "ERR the number of shards must be 1 to {SHARDS_MAX}"
             ));
         }
-        if !self.knows_the_map() {
+        if !view.leads_with_current_map() {
             return Err("TRYAGAIN shard 0 has a new leader; nothing was changed".into());
         }
-        let (
-            shards,
-            Choice {
-                rules,
-                too_large,
-                left_out,
-            },
-        ) = goal.choose(map, &workload);
-        if !fits(map, &rules) {
+        let (shards, choice) = goal.choose(map, &workload);
+        let rules = &choice.rules;
+        if !fits(map, rules) {
             return Err(format!(
                 "ERR a cluster has at most {FAMILIES_MAX} families, including removed ones whose keys still move; \
                  use shorter prefixes; nothing was changed"
             ));
         }
-        let plan = map.plan_layout(shards, &rules, &slot_bytes, &workload);
-        let forecasts = self.forecast(map, shards, &plan, &slot_bytes)?;
+        let plan = map.plan_layout(shards, rules, &slot_bytes, &workload);
+        let forecasts = forecast(view, observed, map, shards, &plan, &slot_bytes)?;
         let present = &map.resizing.rules;
-        let accepted = goal.is_accepted(map, &rules);
+        let accepted = goal.is_accepted(map, rules);
         let done = map.resize().is_none()
-            && rules == *present
+            && rules == present
             && (accepted || map.shards == shards && plan.moves.is_empty());
-        let name = |node: &NodeId| map.nodes.get(node).map_or("?", |entry| &entry.name);
-        let misfit = |(node, it): (&NodeId, &Forecast)| it.misfit(name(node));
+
+        let misfit = |(node, it): (&NodeId, &Forecast)| it.misfit(name(map, node));
         if !accepted && let Some(misfit) = forecasts.iter().find_map(misfit) {
             let what = match goal {
                 Goal::Shards(_) => format!("resize to {shards} shards"),
@@ -107,114 +95,136 @@ impl Control {
             };
             return Err(format!("ERR cannot {what}: {misfit}; nothing was changed"));
         }
-        let moves = plan.moves.iter();
-        let answer = json!({
-            "done": done,
-            "accepted": accepted,
-            "epoch": map.epoch,
-            "shards_before": map.shards,
-            "shards": shards,
-            "slots": moves.clone().map(SlotMove::whole_slots).sum::<u32>(),
-            "bytes": moves.clone().map(|it| it.bytes).sum::<u64>(),
-            "moves": moves.map(|it| json!({
-                "first": it.first.number(),
-                "last": it.last.number(),
-                "from": it.from.0,
-                "to": it.to.0,
-                "bytes": it.bytes,
-                "family": (!it.family.is_empty()).then(|| it.family.to_string()),
-            })).collect::<Value>(),
-            "families": families(&rules, &plan, &workload),
-            "too_large": too_large.iter().map(|(prefix, bytes)| {
-                json!({"prefix": prefix.to_string(), "bytes": bytes})
-            }).collect::<Value>(),
-            "left_out": left_out.iter().map(Prefix::to_string).collect::<Value>(),
-            "layout": plan.bytes[1].iter().map(|(shard, bytes)| {
-                let slots = plan.owners.iter().filter(|owner| *owner == shard).count();
-                json!({"shard": shard.0, "slots": slots, "bytes": bytes})
-            }).collect::<Value>(),
-            "nodes": forecasts.iter().map(|(node, it)| json!({
-                "id": node.to_string(),
-                "name": name(node),
-                "bytes_before": it.before,
-                "bytes_after": it.after,
-                "limit_bytes": it.limits[1],
-                "disk_needed_bytes": it.disk_needed,
-                "disk_free_bytes": it.disk_free,
-            })).collect::<Value>(),
-        });
-        // A client that waits for its rules to take effect must not undo the request of another one.
+        let target = (shards, &choice);
+        let answer = describe(map, target, &plan, &forecasts, &workload, (done, accepted));
+        // A client repeats its request until its rules take effect. Such a repetition must not clear another client's pending request.
         let only_waits = accepted && matches!(goal, Goal::Rules(_));
         if !dry_run && !only_waits {
-            self.resizer.request = (!done && !accepted).then(|| Request {
+            self.request = (!done && !accepted).then(|| Request {
                 goal,
                 slot_bytes,
                 workload,
-                until: self.now + REQUEST_TIMEOUT,
-                term: self.meta_term(),
+                until: view.now() + REQUEST_TIMEOUT,
+                term: view.meta_term(),
             });
-            self.balance_is_due = true;
+            self.is_due = true;
         }
         Ok(answer)
     }
+}
 
-    fn forecast(
-        &self,
-        map: &ClusterMap,
-        shards: u32,
-        plan: &Layout,
-        slot_bytes: &[u64],
-    ) -> Result<BTreeMap<NodeId, Forecast>, String> {
-        let [before, after] = &plan.bytes;
-        let config = PlanConfig::new(self.config.down_after);
-        let new = place_new_shards(map, &self.observed(self.now), &config, shards).ok_or(
-            "ERR no node can take a new replica: all are draining or have full disks; nothing was changed",
-        )?;
-        let nodes_of = |shard| map.placements_of(shard).map(|(_, it)| it.node).collect();
-        let holders: Vec<Vec<NodeId>> = map.shard_ids().map(nodes_of).chain(new).collect();
-        let mut all: BTreeMap<NodeId, Forecast> = BTreeMap::new();
-        for (shard, nodes) in (0..).map(ShardId).zip(&holders) {
-            let received = plan.moves.iter().filter(|it| it.to == shard);
-            let largest_slot = |it: &SlotMove| {
-                let sizes = slot_bytes.get(it.first.index()..=it.last.index())?;
-                Some(it.bytes.min(*sizes.iter().max()?))
-            };
-            let slot = received.clone().filter_map(largest_slot).max();
-            let slot = slot.filter(|it| *it > LARGE_SLOT_BYTES).unwrap_or(0);
-            let received: u64 = received.map(|it| it.bytes).sum();
-            let bytes = |sizes: &BTreeMap<ShardId, u64>| sizes.get(&shard).copied().unwrap_or(0);
-            for node in nodes {
-                let it = all.entry(*node).or_default();
-                it.before = it.before.saturating_add(bytes(before));
-                it.after = it.after.saturating_add(bytes(after));
-                it.disk_needed = it.disk_needed.saturating_add(DISK_COPIES * received);
-                it.slot_bytes = it.slot_bytes.max(slot);
-            }
+/// The JSON answer to a request, as in the module's header.
+fn describe(
+    map: &ClusterMap,
+    (shards, choice): (u32, &Choice),
+    plan: &Layout,
+    forecasts: &BTreeMap<NodeId, Forecast>,
+    workload: &Workload,
+    (done, accepted): (bool, bool),
+) -> Value {
+    let moves = plan.moves.iter();
+    json!({
+        "done": done,
+        "accepted": accepted,
+        "epoch": map.epoch,
+        "shards_before": map.shards,
+        "shards": shards,
+        "slots": moves.clone().map(SlotMove::whole_slots).sum::<u32>(),
+        "bytes": moves.clone().map(|it| it.bytes).sum::<u64>(),
+        "moves": moves.map(|it| json!({
+            "first": it.first.number(),
+            "last": it.last.number(),
+            "from": it.from.0,
+            "to": it.to.0,
+            "bytes": it.bytes,
+            "family": (!it.family.is_empty()).then(|| it.family.to_string()),
+        })).collect::<Value>(),
+        "families": families(&choice.rules, plan, workload),
+        "too_large": choice.too_large.iter().map(|(prefix, bytes)| {
+            json!({"prefix": prefix.to_string(), "bytes": bytes})
+        }).collect::<Value>(),
+        "left_out": choice.left_out.iter().map(Prefix::to_string).collect::<Value>(),
+        "layout": plan.bytes[1].iter().map(|(shard, bytes)| {
+            let slots = plan.owners.iter().filter(|owner| *owner == shard).count();
+            json!({"shard": shard.0, "slots": slots, "bytes": bytes})
+        }).collect::<Value>(),
+        "nodes": forecasts.iter().map(|(node, it)| json!({
+            "id": node.to_string(),
+            "name": name(map, node),
+            "bytes_before": it.before,
+            "bytes_after": it.after,
+            "limit_bytes": it.limits[1],
+            "disk_needed_bytes": it.disk_needed,
+            "disk_free_bytes": it.disk_free,
+        })).collect::<Value>(),
+    })
+}
+
+fn name<'m>(map: &'m ClusterMap, node: &NodeId) -> &'m str {
+    map.nodes.get(node).map_or("?", |entry| &entry.name)
+}
+
+fn forecast(
+    view: &View,
+    observed: &Observed,
+    map: &ClusterMap,
+    shards: u32,
+    plan: &Layout,
+    slot_bytes: &[u64],
+) -> Result<BTreeMap<NodeId, Forecast>, String> {
+    let [before, after] = &plan.bytes;
+    let config = PlanConfig::new(view.config().down_after);
+    let new = place_new_shards(map, observed, &config, shards).ok_or(
+        "ERR no node can take a new replica: all are draining or have full disks; nothing was changed",
+    )?;
+    let nodes_of = |shard| map.placements_of(shard).map(|(_, it)| it.node).collect();
+    let holders: Vec<Vec<NodeId>> = map.shard_ids().map(nodes_of).chain(new).collect();
+    let mut all: BTreeMap<NodeId, Forecast> = BTreeMap::new();
+    for (shard, nodes) in (0..).map(ShardId).zip(&holders) {
+        let received = plan.moves.iter().filter(|it| it.to == shard);
+        let largest_slot = |it: &SlotMove| {
+            let sizes = slot_bytes.get(it.first.index()..=it.last.index())?;
+            Some(it.bytes.min(*sizes.iter().max()?))
+        };
+        let slot = received.clone().filter_map(largest_slot).max();
+        let slot = slot.filter(|it| *it > LARGE_SLOT_BYTES).unwrap_or(0);
+        let received: u64 = received.map(|it| it.bytes).sum();
+        let bytes = |sizes: &BTreeMap<ShardId, u64>| sizes.get(&shard).copied().unwrap_or(0);
+        for node in nodes {
+            let it = all.entry(*node).or_default();
+            it.before = it.before.saturating_add(bytes(before));
+            it.after = it.after.saturating_add(bytes(after));
+            it.disk_needed = it.disk_needed.saturating_add(DISK_COPIES * received);
+            it.slot_bytes = it.slot_bytes.max(slot);
         }
-        let (maxmemory, with_disk) = (maxmemory(map), self.with_disk(stored_limit_bytes));
-        for (node, it) in &mut all {
-            let status = self.status_of(*node);
-            let memory = |shards: u32| {
-                let copies = holders[0].len();
-                replica_limit_bytes(maxmemory, status, shards as usize, copies, map.format())
-            };
-            let tier = status.and_then(|it| it.tier.as_ref());
-            it.stored_limit = (memory(shards).zip(tier))
-                .map(|(memory, tier)| stored_limit_bytes(memory, tier.disk.limit_bytes) as u64);
-            it.limits = [map.shards, shards].map(|shards| {
-                let memory = memory(shards)?;
-                Some(status.map_or(memory as u64, |status| with_disk(status, memory)))
-            });
-            it.limit_allows = limit_allows(status);
-            let has_disk = status.filter(|status| status.disk_total_bytes > 0);
-            it.disk_free = has_disk.map(|status| status.disk_free_bytes);
-        }
-        Ok(all)
     }
+    let (maxmemory, with_disk) = (
+        view.maxmemory(),
+        placement::with_disk(view, stored_limit_bytes),
+    );
+    for (node, it) in &mut all {
+        let status = view.status_of(*node);
+        let memory = |shards: u32| {
+            let copies = holders[0].len();
+            replica_limit_bytes(maxmemory, status, shards as usize, copies)
+        };
+        let tier = status.and_then(|it| it.tier.as_ref());
+        it.stored_limit = (memory(shards).zip(tier))
+            .map(|(memory, tier)| stored_limit_bytes(memory, tier.disk.limit_bytes) as u64);
+        it.limits = [map.shards, shards].map(|shards| {
+            let memory = memory(shards)?;
+            Some(status.map_or(memory as u64, |status| with_disk(status, memory)))
+        });
+        it.limit_allows = limit_allows(status);
+        let has_disk = status.filter(|status| status.disk_total_bytes > 0);
+        it.disk_free = has_disk.map(|status| status.disk_free_bytes);
+    }
+    Ok(all)
 }
 
 impl Forecast {
-    /// Why the node cannot take it. A node that is over its limit already is no obstacle, unless it gets worse.
+    /// Why the resize does not fit on the node, if it does not. A node that is already over its limit blocks it only if it would get
+    /// worse.
     fn misfit(&self, name: &str) -> Option<String> {
         let mib = |bytes: u64| format!("{}.{} MiB", bytes >> 20, ((bytes % (1 << 20)) * 10) >> 20);
         let is_worse = self.after > self.before || self.limits[1] < self.limits[0];
@@ -252,7 +262,7 @@ impl Forecast {
     }
 }
 
-/// Whether the map can hold these rules.
+/// Whether these rules stay within `FAMILIES_MAX`, also when counting the removed families whose keys still move.
 fn fits(map: &ClusterMap, rules: &Rules) -> bool {
     map.families_under(rules).len().max(rules.iter().count()) <= FAMILIES_MAX
 }
@@ -278,19 +288,21 @@ pub(in crate::control) fn list_families(
     json!({"families": families(rules, &plan, workload)})
 }
 
-/// One entry for each group, and one for each prefix that is spread.
+/// The `families` of the answer: one entry for each group of prefixes that are kept on one shard, and one for each prefix that is spread
+/// over all shards.
 fn families(rules: &Rules, plan: &Layout, workload: &Workload) -> Value {
-    let entry = |members: Vec<(Prefix, meta::Rule)>, placement, group: meta::Group| {
-        let observed = members.iter().filter(|(_, rule)| rule.is_observed);
-        json!({
-            "prefixes": members.iter().map(|it| it.0.to_string()).collect::<Value>(),
-            "observed": observed.map(|it| it.0.to_string()).collect::<Value>(),
-            "placement": placement,
-            "shard": group.shard.map(|shard| shard.0),
-            "bytes": group.bytes,
-            "requests": group.requests,
-        })
-    };
+    let entry =
+        |members: Vec<(Prefix, cluster_map::Rule)>, placement, group: cluster_map::Group| {
+            let observed = members.iter().filter(|(_, rule)| rule.is_observed);
+            json!({
+                "prefixes": members.iter().map(|it| it.0.to_string()).collect::<Value>(),
+                "observed": observed.map(|it| it.0.to_string()).collect::<Value>(),
+                "placement": placement,
+                "shard": group.shard.map(|shard| shard.0),
+                "bytes": group.bytes,
+                "requests": group.requests,
+            })
+        };
     let together = plan.groups.iter().map(|(number, group)| {
         let members = rules.iter().filter(|(_, rule)| rule.group == Some(*number));
         entry(members.collect(), "together", *group)
@@ -303,7 +315,7 @@ fn families(rules: &Rules, plan: &Layout, workload: &Workload) -> Value {
             .usage
             .shapes()
             .filter(|(it, _)| it.stems.iter().any(is_own));
-        let totals = meta::Group {
+        let totals = cluster_map::Group {
             shard: None,
             bytes: sizes.map(|(_, bytes)| bytes).fold(0, u64::saturating_add),
             requests: shapes

@@ -1,18 +1,19 @@
-//! The prefixes whose requests keep spanning shards, as the nodes have reported them, for the status.
+//! Tracks the key prefixes whose requests keep spanning several shards, as the nodes have reported them. `PICCOLO STATUS` suggests
+//! placing them together.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base::usage::{SPANNING_MAX, Usage};
 use base::{Prefix, shell_word};
-use meta::Rules;
+use cluster_map::Rules;
 
 /// A report is shown this long. Nodes repeat theirs every few seconds.
 const SHOWN_FOR: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Default)]
 pub(in crate::control) struct Spanning {
-    /// The stems of each kind of request, and until when it is shown.
+    /// For each kind of request, identified by the prefixes (*stems*) of its keys: until when it is shown.
     until: BTreeMap<Vec<Prefix>, Duration>,
 }
 
@@ -20,7 +21,7 @@ impl Spanning {
     pub(in crate::control) fn note(&mut self, usage: &Usage, now: Duration) {
         self.until.retain(|_, until| now < *until);
         for (shape, _) in usage.shapes() {
-            // `family add` would take a final `*` for a pattern, and refuse it.
+            // Trim any final `*`, because the suggested `piccolo family add` would take it for a pattern and refuse it.
             let trimmed = |it: &Prefix| {
                 it.truncated(
                     it.iter()
@@ -35,7 +36,8 @@ impl Spanning {
         }
     }
 
-    /// Requests that share a prefix are one entry. Those that no new rule would help, or that an operator has spread, are left out.
+    /// The advice for the status. Requests that share a prefix form one entry. Requests are left out if no new rule would help them, or
+    /// if an operator has deliberately spread their keys over the shards.
     pub(in crate::control) fn report(&self, rules: &Rules, now: Duration) -> Vec<status::Spanning> {
         let mut sets: Vec<BTreeSet<Prefix>> = Vec::new();
         for (stems, _) in self.until.iter().filter(|(_, until)| now < **until) {
@@ -70,7 +72,7 @@ impl Spanning {
 #[cfg(test)]
 mod tests {
     use base::usage::{Count, Shape};
-    use meta::RuleChange;
+    use cluster_map::RuleChange;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! What operators want.
+//! Admin requests.
 
 use base::ShardId;
 
@@ -58,7 +58,7 @@ fn a_node_is_drained_and_removed_through_any_node() {
             .as_ref()
             .expect("it stops");
         assert!(why.contains("removed"), "{why}");
-        // By its id as well, and as often as one asks.
+        // The removal can also be requested by id, and repeated any number of times.
         let again = network.ask(at, NodeRemove(node.to_string())).unwrap();
         assert_eq!(again["done"], true);
     }
@@ -181,10 +181,10 @@ fn what_cannot_be_is_refused_with_a_word_for_programs_and_a_text_for_people() {
 fn an_answer_that_never_comes_is_given_up_on() {
     let mut network = Network::started(3, 3, 1);
     let at = follower(&network);
-    // Its messages are lost.
+    // The node's messages are lost.
     let node = network.node(at);
     submit(&mut network, at, 77, NodeDrain("node-0".into()));
-    network.under_way.retain(|(from, _, _)| *from != node);
+    network.in_flight.retain(|(from, _, _)| *from != node);
     network.run(7);
     let answer = network.reply(at, 77).expect("an answer");
     assert!(answer.unwrap_err().starts_with("TRYAGAIN"));
@@ -205,7 +205,7 @@ fn a_command_waits_for_the_next_leader() {
         network.run(3);
         network.reply(at, 77).expect("an answer").unwrap();
         let state = network.map(at).nodes[&network.node(leader)].state;
-        assert_eq!(state, meta::NodeState::Draining);
+        assert_eq!(state, cluster_map::NodeState::Draining);
     }
 }
 
@@ -217,7 +217,7 @@ fn a_command_that_reaches_a_former_leader_goes_to_the_next() {
     let (shard, node) = (ShardId(0), format!("node-{next}"));
     submit(&mut network, leader, 77, ShardLead { shard, node });
     assert_eq!(network.leader(0), Some(next));
-    network.tell_status(leader);
+    network.pass_status(leader);
     let answer = network.ask(at, NodeUndrain("node-0".into())).unwrap();
     assert_eq!(answer["done"], true);
 }
@@ -229,7 +229,7 @@ fn without_a_leader_commands_fail_in_time_and_never_run_later() {
     let drain = || NodeDrain(format!("node-{at}"));
     submit(&mut network, at, 0, NodeRemove("node-0".into()));
     submit(&mut network, at, 1, drain());
-    network.under_way.clear();
+    network.in_flight.clear();
     (1..3).for_each(|offset| network.cut(at, (at + offset) % 3));
     (2..=1025).for_each(|ticket| submit(&mut network, at, ticket, drain()));
     let fails = |network: &mut Network, ticket, text| {
@@ -246,7 +246,7 @@ fn without_a_leader_commands_fail_in_time_and_never_run_later() {
     network.mend();
     network.run(5);
     let mut nodes = network.map(at).nodes.values();
-    assert!(nodes.all(|it| it.state == meta::NodeState::Member));
+    assert!(nodes.all(|it| it.state == cluster_map::NodeState::Member));
 }
 
 #[test]

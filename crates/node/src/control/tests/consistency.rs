@@ -1,7 +1,7 @@
 //! When `PICCOLO VERIFY` is done with a shard.
 
 use base::NodeId;
-use meta::{Membership, ReplicaDigest, Role};
+use cluster_map::{Membership, ReplicaDigest, Role};
 use serde_json::Value;
 use shard::Ticket;
 
@@ -13,7 +13,7 @@ const AFTER: u64 = 10;
 
 #[derive(Debug, PartialEq)]
 enum Progress {
-    /// It has asked for a check that begins after this index.
+    /// The node has ordered a check that begins after this index.
     Checks(u64),
     Done(String),
 }
@@ -23,7 +23,7 @@ enum Progress {
 fn verify(member: &mut Member, begin: u64, applied: u64, has_digest: bool) -> Progress {
     let (end, value) = (begin + 1, 7);
     let digest = Some(ReplicaDigest { begin, end, value });
-    let voters = [(2, 9), (1, 1)].map(|(replica, node)| meta::Member {
+    let voters = [(2, 9), (1, 1)].map(|(replica, node)| cluster_map::Member {
         replica: base::ReplicaId(replica),
         node: NodeId(node),
         role: Role::Voter,
@@ -33,12 +33,12 @@ fn verify(member: &mut Member, begin: u64, applied: u64, has_digest: bool) -> Pr
     (leader.leads, leader.membership) = (true, Some(Membership::new(voters)));
     (leader.applied, leader.digest) = (end, digest);
     (follower.applied, follower.digest) = (applied, digest.filter(|_| has_digest));
-    member.hear_status(&other);
-    member.hear(ControlInput::Status(own));
+    member.receive_status(&other);
+    member.receive(ControlInput::Status(own));
     member.orders();
     member.actions.clear();
     let (ticket, command) = (Ticket(1), AdminCommand::Verify(vec![AFTER]));
-    member.hear(ControlInput::Admin { ticket, command });
+    member.receive(ControlInput::Admin { ticket, command });
     let progress = member.actions.iter().find_map(|action| match action {
         Action::Shard {
             shard: META,
@@ -56,9 +56,8 @@ fn verify(member: &mut Member, begin: u64, applied: u64, has_digest: bool) -> Pr
 
 fn member() -> Member {
     let mut member = Member::new(1, false);
-    member.map.formats = 2;
     member.allocate();
-    member.hear_map();
+    member.receive_map();
     member
 }
 

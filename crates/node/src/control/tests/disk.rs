@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use base::{ClusterId, Lineage, NodeId, ReplicaId, ShardId};
-use meta::ClusterMap;
+use cluster_map::ClusterMap;
 
 use crate::control::Restored;
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub(super) node: NodeId,
@@ -20,7 +20,7 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// What a control is told of it when it starts.
+    /// The stored state that a control gets at its start.
     pub(super) fn restored(&self) -> Restored {
         Restored {
             cluster: self.cluster,

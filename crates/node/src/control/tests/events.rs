@@ -95,7 +95,7 @@ fn a_node_that_crashes_right_after_connecting_has_reported_its_start() {
     network.handle(2, ControlInput::ShareEvents);
     network.connect(2, 0);
     network.handle(2, ControlInput::ShareEvents);
-    while !network.under_way.is_empty() {
+    while !network.in_flight.is_empty() {
         network.deliver();
     }
     network.crash(2);

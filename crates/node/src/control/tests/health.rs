@@ -8,7 +8,7 @@ use crate::{ControlInput, Vitals};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// Runs for so many seconds, in which `change` alters the healthy vitals of each node. Returns the slow nodes that the last one reports.
+/// Runs for `seconds`, in which `change` alters the healthy vitals of each node. Returns the slow nodes that the last node reports.
 fn run(network: &mut Network, seconds: u32, change: impl Fn(usize, &mut Vitals)) -> String {
     let (nodes, end) = (network.machines.len(), network.now + MS * 1000 * seconds);
     while network.now < end {

@@ -1,10 +1,11 @@
-//! Joining, coming back, and being sent away.
+//! Joining, rejoining, and refusals.
 
 use base::{ClusterId, Incarnation};
-use meta::{Change, NodeState};
+use cluster_map::{Change, NodeState};
 
 use super::network::{Network, address};
 use crate::control::message::Message;
+use crate::control::output::Output;
 use crate::control::{Action, ControlInput};
 
 #[test]
@@ -41,7 +42,7 @@ fn a_member_that_comes_back_has_its_entry_brought_up_to_date() {
     let entry = network.map(0).nodes[&network.node(at)].clone();
     assert_eq!(entry.incarnation, Incarnation(2));
     assert_eq!(entry.address, "elsewhere:1");
-    // So does one that leads shard 0 by itself.
+    // A node that leads shard 0 alone also updates its entry.
     let mut network = Network::started(1, 1, 1);
     network.crash(0);
     network.start(0);
@@ -93,7 +94,7 @@ fn an_old_copy_of_a_disk_is_refused() {
         }
         network.crash(at);
         network.machines[at].disk = copy;
-        // However often it is tried.
+        // The refusal holds for every attempt.
         for _ in 0..3 {
             network.start(at);
             network.run(3);
@@ -105,17 +106,17 @@ fn an_old_copy_of_a_disk_is_refused() {
 
 #[test]
 fn a_member_refuses_on_its_own_what_can_never_be() {
-    // The leader is not asked: the member that is asked knows.
+    // The member that gets the request refuses it without asking the leader.
     let mut network = Network::started(3, 3, 1);
     let at = (network.leader(0).unwrap() + 1) % 3;
     let other = (at + 1) % 3;
     let mut old = network.local(other);
     old.incarnation = Incarnation(0);
     let from = network.node(other);
-    let moment = network.moment();
-    let mut actions = Vec::new();
+    let mut out = Output::new(Vec::new());
     let control = network.machines[at].control.as_mut().unwrap();
-    control.hear_join(from, old, moment.monotonic, &mut actions);
+    (control.joining).on_join(&control.view, &mut control.orders, from, old, &mut out);
+    let actions = out.into_actions();
     let [Action::Send { to, bytes }] = &actions[..] else {
         panic!("{actions:?}");
     };
@@ -139,13 +140,13 @@ fn an_answer_for_another_start_or_cluster_is_not_taken() {
     network.crash(1);
     network.start_alone(1);
     let cluster = map.cluster;
-    let hear = |network: &mut Network, map: &meta::ClusterMap| {
+    let receive = |network: &mut Network, map: &cluster_map::ClusterMap| {
         let bytes = Message::Joined(map.clone()).encode();
         network.handle(1, ControlInput::Message { from, bytes });
         network.machines[1].disk.cluster
     };
-    // From a stranger.
-    assert_eq!(hear(&mut network, &map), None);
+    // An answer from an unknown node.
+    assert_eq!(receive(&mut network, &map), None);
     let info = crate::control::PeerInfo {
         node: from,
         name: "node-0".into(),
@@ -154,17 +155,17 @@ fn an_answer_for_another_start_or_cluster_is_not_taken() {
         cluster: Some(cluster),
     };
     network.handle(1, ControlInput::Greeted(info));
-    // Without this node.
-    assert_eq!(hear(&mut network, &map), None);
+    // A map without this node.
+    assert_eq!(receive(&mut network, &map), None);
     let mut joining = network.local(1);
     joining.incarnation = Incarnation(1);
     map.apply(&Change::Join(joining.clone())).unwrap();
-    // With an earlier start of it.
-    assert_eq!(hear(&mut network, &map), None);
+    // A map with an earlier start of this node.
+    assert_eq!(receive(&mut network, &map), None);
     joining.incarnation = Incarnation(network.machines[1].disk.incarnation);
     map.apply(&Change::Join(joining)).unwrap();
     map.cluster = ClusterId(5);
-    assert_eq!(hear(&mut network, &map), None);
+    assert_eq!(receive(&mut network, &map), None);
     map.cluster = cluster;
-    assert_eq!(hear(&mut network, &map), Some(cluster));
+    assert_eq!(receive(&mut network, &map), Some(cluster));
 }

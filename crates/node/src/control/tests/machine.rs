@@ -7,7 +7,7 @@ use base::{NodeId, ShardId};
 use super::disk::Disk;
 use crate::control::{ClusterState, Control};
 
-/// A machine with an address, and what runs there.
+/// A machine with an address, a disk and, while it runs, a control.
 pub(super) struct Machine {
     pub(super) address: String,
     pub(super) hosts: Vec<String>,
@@ -22,12 +22,12 @@ pub(super) struct Machine {
     pub(super) log: Vec<String>,
     pub(super) hints: BTreeMap<ShardId, Option<NodeId>>,
     pub(super) replies: BTreeMap<u64, Result<String, String>>,
-    /// The power goes after so many more actions.
+    /// The machine crashes after this many more actions.
     pub(super) crash_after: Option<usize>,
 }
 
 impl Machine {
-    /// One that does not run.
+    /// A machine that is switched off.
     pub(super) fn off(address: String, hosts: Vec<String>, disk: Disk) -> Machine {
         Machine {
             address,

@@ -1,10 +1,10 @@
-//! Messages in bytes.
+//! The encoding of messages.
 
 use std::time::Duration;
 
 use base::layout::Versioned;
 use base::{ClusterId, Incarnation, Lineage, NodeId, ReplicaId, ShardId};
-use meta::{ClusterMap, Founder, Member, NodeStatus, Role};
+use cluster_map::{ClusterMap, Founder, Member, NodeStatus, Role};
 use proptest::prelude::*;
 use shard::CheckRequest;
 
@@ -74,7 +74,7 @@ fn all() -> Vec<Message> {
         AdminCommand::NodeDrain(node()),
         AdminCommand::Replicas(5),
         AdminCommand::Resize {
-            workload: meta::Workload::default(),
+            workload: cluster_map::Workload::default(),
             shards: 7,
             dry_run: true,
             slot_bytes: vec![8, 9],
@@ -90,12 +90,12 @@ fn all() -> Vec<Message> {
             node: node(),
         },
         AdminCommand::Families {
-            change: Some(meta::RuleChange::Spread(vec![base::Prefix::stem_of(
-                b"a:1",
-            )])),
+            change: Some(cluster_map::RuleChange::Spread(vec![
+                base::Prefix::stem_of(b"a:1"),
+            ])),
             dry_run: true,
             slot_bytes: vec![8],
-            workload: meta::Workload::default(),
+            workload: cluster_map::Workload::default(),
         },
     ];
     let mut all = vec![
@@ -183,8 +183,8 @@ fn messages_keep_their_bytes() {
         cpu_limit: 16,
         asks: true,
         refuses_for_memory: false,
-        slowness: Some(meta::Slowness {
-            resource: meta::Resource::Disk,
+        slowness: Some(cluster_map::Slowness {
+            resource: cluster_map::Resource::Disk,
             is_sick: true,
         }),
     });

@@ -1,11 +1,10 @@
-//! Several controls in memory: machines with disks, connections between them, messages under way, and
-//! [`Toy`] shards.
+//! Several controls in memory: machines with disks, connections between them, messages in flight, and [`Toy`] shards.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use base::{ClusterId, Incarnation, Lineage, Moment, NodeId, ReplicaId, Rng, ShardId, Timestamp};
-use meta::{ClusterMap, Founder, NodeStatus};
+use cluster_map::{ClusterMap, Founder, NodeStatus};
 use serde_json::Value;
 use shard::Ticket;
 
@@ -22,7 +21,7 @@ pub(super) struct Network {
     pub(super) machines: Vec<Machine>,
     connected: BTreeSet<(usize, usize)>,
     cut: BTreeSet<(usize, usize)>,
-    pub(super) under_way: VecDeque<(NodeId, NodeId, Vec<u8>)>,
+    pub(super) in_flight: VecDeque<(NodeId, NodeId, Vec<u8>)>,
     pub(super) toy: Option<Toy>,
     /// Half of the messages get lost.
     pub(super) lossy: bool,
@@ -80,14 +79,14 @@ pub(super) fn address(at: usize) -> String {
 }
 
 impl Network {
-    /// Machines that are off, with empty disks, and the first `founders` of them for hosts.
+    /// Machines that are off and have empty disks. The first `founders` of them are the hosts.
     pub(super) fn new(machines: usize, founders: usize) -> Network {
         let mut network = Network {
             now: Duration::from_secs(1000),
             machines: Vec::new(),
             connected: BTreeSet::new(),
             cut: BTreeSet::new(),
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             toy: None,
             lossy: false,
             shards: 1,
@@ -109,7 +108,7 @@ impl Network {
         network
     }
 
-    /// All on and connected, and some time passed.
+    /// A network whose machines are all running and connected, after some time has passed.
     pub(super) fn started(machines: usize, founders: usize, shards: u32) -> Network {
         let mut network = Network::new(machines, founders);
         network.shards = shards;
@@ -120,7 +119,7 @@ impl Network {
 
     fn empty_disk(&mut self) -> Disk {
         self.next_node += 1;
-        // Ids in no order.
+        // Node ids are not in the order of the machines.
         let node = NodeId(self.next_node.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
         Disk {
             node,
@@ -158,7 +157,7 @@ impl Network {
             address: machine.address.clone(),
             redis: format!("host-{at}:6379"),
             version: "1.2.3".into(),
-            formats: 1,
+            formats: 4,
             zone: None,
         }
     }
@@ -186,7 +185,7 @@ impl Network {
             listens_first: self.listens_first,
             places_libraries: true,
             seed: self.node(at).0 ^ self.machines[at].disk.incarnation,
-            key: meta::ClusterKey { bytes: [1; 16] },
+            key: cluster_map::ClusterKey { bytes: [1; 16] },
         };
         let restored = self.machines[at].disk.restored();
         let control = Control::new(config, restored, self.moment()).unwrap();
@@ -196,12 +195,12 @@ impl Network {
         machine.stopped = None;
         machine.forming = String::new();
         machine.hints.clear();
-        self.tell_hosts(at);
-        self.tell_status(at);
-        self.tell_map(at);
+        self.pass_hosts(at);
+        self.pass_status(at);
+        self.pass_map(at);
     }
 
-    /// The power goes.
+    /// Simulates a power failure.
     pub(super) fn crash(&mut self, at: usize) {
         self.machines[at].control = None;
         self.machines[at].crash_after = None;
@@ -210,7 +209,7 @@ impl Network {
         }
     }
 
-    /// The disk is replaced by an empty one, or the folder moved away.
+    /// Replaces the disk by an empty one, as when the data directory is moved aside.
     pub(super) fn wipe(&mut self, at: usize) {
         self.crash(at);
         self.machines[at].disk = self.empty_disk();
@@ -234,7 +233,7 @@ impl Network {
                 cluster: machine.disk.cluster,
             };
             self.handle(at, ControlInput::Greeted(info));
-            self.tell_hosts(at);
+            self.pass_hosts(at);
         }
     }
 
@@ -243,12 +242,12 @@ impl Network {
             for (at, other) in [(one, other), (other, one)] {
                 let node = self.node(other);
                 self.handle(at, ControlInput::Lost(node));
-                self.tell_hosts(at);
+                self.pass_hosts(at);
             }
         }
     }
 
-    /// They cannot be connected until it is mended.
+    /// Partitions two machines from each other until the link is restored.
     pub(super) fn cut(&mut self, one: usize, other: usize) {
         self.cut.insert(pair(one, other));
         self.disconnect(one, other);
@@ -263,7 +262,7 @@ impl Network {
         }
     }
 
-    pub(super) fn tell_hosts(&mut self, at: usize) {
+    pub(super) fn pass_hosts(&mut self, at: usize) {
         let views = self.machines[at].hosts.iter().map(|host| {
             let there = self
                 .machines
@@ -285,8 +284,8 @@ impl Network {
         self.handle(at, ControlInput::Hosts(views));
     }
 
-    /// What the replicas of a node say, if it has a cluster.
-    pub(super) fn tell_status(&mut self, at: usize) {
+    /// Passes a node the status of its replicas, if it has a cluster.
+    pub(super) fn pass_status(&mut self, at: usize) {
         let (Some(toy), Some(_)) = (&self.toy, self.machines[at].disk.cluster) else {
             return;
         };
@@ -312,8 +311,8 @@ impl Network {
         self.handle(at, ControlInput::Status(status));
     }
 
-    /// The map of the toy, where a replica of shard 0 is that has it.
-    fn tell_map(&mut self, at: usize) {
+    /// Passes the toy's map to a node that has a replica of shard 0.
+    fn pass_map(&mut self, at: usize) {
         let Some(toy) = &self.toy else { return };
         let seen = Seen::of(&self.machines, &self.connected);
         let node = self.node(at);
@@ -336,7 +335,7 @@ impl Network {
         }
     }
 
-    /// Hands the input over, once all actions of those before it are performed.
+    /// Passes the input to the control, once the actions of all earlier inputs are performed.
     pub(super) fn handle(&mut self, at: usize, input: ControlInput) {
         self.inputs.push_back((at, input));
         if self.is_performing {
@@ -377,7 +376,7 @@ impl Network {
                 disk.cluster = Some(map.cluster);
                 let toy = self.toy.get_or_insert_with(|| Toy::new(map.clone()));
                 if toy.map.cluster != map.cluster {
-                    // All that had the first one is gone, or the invariant is broken: see `check`.
+                    // Every disk of the first cluster is gone, or else the invariant is broken: see `check`.
                     self.toy = Some(Toy::new(map));
                 }
             }
@@ -393,12 +392,12 @@ impl Network {
                         self.handle(other, ControlInput::PeerCluster { node, cluster });
                     }
                 }
-                self.tell_status(at);
-                self.tell_map(at);
+                self.pass_status(at);
+                self.pass_map(at);
             }
-            Action::Send { to, bytes } => self.under_way.push_back((node, to, bytes)),
+            Action::Send { to, bytes } => self.in_flight.push_back((node, to, bytes)),
             Action::Dial { node, address } => {
-                // What the map says of a node is true once it has joined again.
+                // A node's entry in the map is accurate once the node has rejoined.
                 let mut machines = self.machines.iter();
                 let there = machines.find(|machine| machine.disk.node == node);
                 assert!(there.is_none_or(|there| there.address == address));
@@ -451,6 +450,7 @@ impl Network {
             | ShardOrder::Reinstate(_)
             | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
+            | ShardOrder::OldMember(_)
             | ShardOrder::Placed(_) => {}
             ShardOrder::Change { ticket, change } => {
                 assert_eq!(shard, META);
@@ -460,7 +460,7 @@ impl Network {
                     Err(shard::Refusal::NotLeader { leader: None })
                 };
                 for other in 0..self.machines.len() {
-                    self.tell_map(other);
+                    self.pass_map(other);
                 }
                 self.handle(at, ControlInput::ChangeDone { ticket, outcome });
             }
@@ -469,9 +469,9 @@ impl Network {
         }
     }
 
-    /// Delivers the message that is first under way.
+    /// Delivers the oldest message in flight.
     pub(super) fn deliver(&mut self) {
-        let Some((from, to, bytes)) = self.under_way.pop_front() else {
+        let Some((from, to, bytes)) = self.in_flight.pop_front() else {
             return;
         };
         if self.lossy && self.chance.draw().is_multiple_of(2) {
@@ -497,8 +497,8 @@ impl Network {
         if self.now >= self.next_second {
             self.next_second = self.now + Duration::from_secs(1);
             for at in 0..self.machines.len() {
-                self.tell_map(at);
-                self.tell_status(at);
+                self.pass_map(at);
+                self.pass_status(at);
             }
         }
         for at in 0..self.machines.len() {
@@ -506,7 +506,7 @@ impl Network {
             self.handle(at, ControlInput::ShareEvents);
         }
         let mut delivered = 0;
-        while !self.under_way.is_empty() {
+        while !self.in_flight.is_empty() {
             self.deliver();
             delivered += 1;
             assert!(delivered < 10_000, "messages without end");
@@ -514,7 +514,7 @@ impl Network {
         self.check();
     }
 
-    /// Runs until it is so.
+    /// Runs until the condition holds.
     pub(super) fn run_until(&mut self, what: &str, is_so: impl Fn(&Network) -> bool) {
         let until = self.now + Duration::from_secs(300);
         while !is_so(self) {
@@ -523,7 +523,7 @@ impl Network {
         }
     }
 
-    /// No disk that is left belongs to another cluster than the others.
+    /// Asserts that all remaining disks belong to the same cluster.
     pub(super) fn check(&self) {
         let machines = self.machines.iter();
         let clusters: BTreeSet<_> = machines
@@ -564,7 +564,7 @@ impl Network {
         voters
     }
 
-    /// Which machine leads.
+    /// The machine that leads the shard.
     pub(super) fn leader(&self, shard: u32) -> Option<usize> {
         self.place_of(self.toy.as_ref()?.leader_node(ShardId(shard))?)
     }
@@ -574,7 +574,7 @@ impl Network {
         self.machines[at].replies.remove(&ticket)
     }
 
-    /// What an operator gets for a command.
+    /// The answer that an operator gets for a command.
     pub(super) fn ask(&mut self, at: usize, command: AdminCommand) -> Result<Value, String> {
         self.next_ticket += 1;
         let ticket = self.next_ticket;
@@ -592,7 +592,7 @@ impl Network {
         answer.map(|json| serde_json::from_str(&json).unwrap())
     }
 
-    /// Asks until it is done, and gives all answers.
+    /// Repeats a command until it is done, and returns all answers.
     pub(super) fn insist(&mut self, at: usize, command: &AdminCommand) -> Vec<Value> {
         let mut answers: Vec<Value> = Vec::new();
         while answers.last().is_none_or(|last| last["done"] != true) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use base::{ClusterId, NodeId, ReplicaId, ShardId};
-use meta::{Change, NodeStatus, Outcome, TermStarts};
+use cluster_map::{Change, NodeStatus, Outcome, TermStarts};
 use shard::SoleLog;
 
 use super::spread::{Member, status};
@@ -25,7 +25,12 @@ fn sole_voter(shard: u32, is_lossy: bool) -> (Member, u64) {
         is_lossy,
     };
     let logs = [(shard, (ReplicaId(77), log))].into();
-    assert!(!member.control.await_reports(logs, Vec::new(), &member.map));
+    assert!(
+        !member
+            .control
+            .copy_check
+            .await_reports(logs, Vec::new(), &member.map)
+    );
     let (replica, _) = member.map.placed_on(shard, OTHER).unwrap();
     member.actions.clear();
     (member, replica.0)
@@ -37,10 +42,10 @@ fn standby(shard: u32, replica: u64, term: u64, commit: u64) -> NodeStatus {
     status
 }
 
-/// What the node has done since the last call, after that message.
-fn hear(member: &mut Member, message: &Message) -> &'static str {
+/// Delivers the message, and returns the node's reaction since the last call.
+fn receive(member: &mut Member, message: &Message) -> &'static str {
     let bytes = message.encode();
-    member.hear(ControlInput::Message { from: OTHER, bytes });
+    member.receive(ControlInput::Message { from: OTHER, bytes });
     outcome(member)
 }
 
@@ -74,7 +79,7 @@ fn a_sole_voter_starts_only_if_its_log_has_all_that_is_committed_elsewhere() {
     ] {
         let (mut member, replica) = sole_voter(1, is_lossy);
         let status = Message::Status(standby(1, replica, term, commit));
-        assert_eq!(hear(&mut member, &status), expected, "{term} {commit}");
+        assert_eq!(receive(&mut member, &status), expected, "{term} {commit}");
     }
 }
 
@@ -87,13 +92,13 @@ fn a_member_that_is_down_is_awaited_briefly_and_compared_when_it_returns() {
         (5, 30, true, "barred"),
     ] {
         let (mut member, replica) = sole_voter(1, false);
-        let info = member.control.peers.get(OTHER).unwrap().info.clone();
-        member.hear(ControlInput::Lost(OTHER));
+        let info = member.control.view.peers().get(OTHER).unwrap().info.clone();
+        member.receive(ControlInput::Lost(OTHER));
         assert_eq!(wait(&mut member), Some(2));
-        member.hear(ControlInput::Greeted(info));
+        member.receive(ControlInput::Greeted(info));
         let mut status = standby(1, replica, term, commit);
         status.replicas[0].forked = forked;
-        assert_eq!(hear(&mut member, &Message::Status(status)), expected);
+        assert_eq!(receive(&mut member, &Message::Status(status)), expected);
     }
 }
 
@@ -105,17 +110,17 @@ fn a_member_that_is_connected_is_awaited_for_longer() {
 #[test]
 fn a_member_that_is_still_joining_is_not_awaited() {
     let (mut member, _) = sole_voter(0, false);
-    let mut info = member.control.peers.get(OTHER).unwrap().info.clone();
+    let mut info = member.control.view.peers().get(OTHER).unwrap().info.clone();
     info.cluster = None;
-    member.hear(ControlInput::Greeted(info));
+    member.receive(ControlInput::Greeted(info));
     assert_eq!(outcome(&mut member), "starts");
 }
 
 #[test]
 fn a_member_is_sent_the_map_without_which_it_cannot_report() {
     let (mut member, _) = sole_voter(0, false);
-    let info = member.control.peers.get(OTHER).unwrap().info.clone();
-    member.hear(ControlInput::Greeted(info));
+    let info = member.control.view.peers().get(OTHER).unwrap().info.clone();
+    member.receive(ControlInput::Greeted(info));
     let bytes = Message::Map(member.map.clone()).encode();
     assert!(member.actions.contains(&Action::Send { to: OTHER, bytes }));
 }
@@ -126,7 +131,7 @@ fn a_newer_map_shows_an_old_copy_only_of_shard_0() {
         let (mut member, _) = sole_voter(shard, false);
         let mut status = status(&[]);
         status.epoch = member.map.epoch + 1;
-        assert_eq!(hear(&mut member, &Message::Status(status)), expected);
+        assert_eq!(receive(&mut member, &Message::Status(status)), expected);
     }
 }
 
@@ -144,9 +149,9 @@ fn a_replica_that_was_added_after_the_copy_counts_once_a_map_has_it() {
     };
     let mut status = standby(1, added.0, 4, 50);
     status.epoch = member.map.epoch;
-    assert_eq!(hear(&mut member, &Message::Status(status)), "nothing");
+    assert_eq!(receive(&mut member, &Message::Status(status)), "nothing");
     let map = Message::Map(member.map.clone());
-    assert_eq!(hear(&mut member, &map), "barred");
+    assert_eq!(receive(&mut member, &map), "barred");
 }
 
 #[test]
@@ -168,7 +173,7 @@ fn only_an_older_cluster_with_as_many_nodes_that_claim_the_address_stops_a_node(
     ] {
         let mut member = Member::new(1, true);
         let foreign = (0..2).map(|at| (format!("old-{at}:1"), side(8, age, claims[at])));
-        member.hear(ControlInput::Clusters {
+        member.receive(ControlInput::Clusters {
             own: side(4, Some(100), false),
             foreign: foreign.collect(),
         });

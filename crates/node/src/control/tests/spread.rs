@@ -1,19 +1,22 @@
-//! What follows from the map: replicas, leaders, the balancer's work, the state of the cluster.
+//! The effects of the map: replicas, leaders, the balancer's work, and the cluster state.
 
 use std::time::Duration;
 
 use base::{Incarnation, Lineage, Moment, NodeId, ReplicaId, ShardId, Timestamp};
-use meta::{Change, ClusterMap, Founder, Membership, NodeState, NodeStatus, ReplicaStatus, Role};
+use cluster_map::{
+    Change, ClusterMap, Founder, Membership, NodeState, NodeStatus, ReplicaStatus, Role,
+};
 
 use super::network::{DOWN_AFTER, Network, address};
 use crate::control::message::Message;
-use crate::control::spread::has_other_voters;
+use crate::control::output::Output;
+use crate::control::status_diff::has_other_voters;
 use crate::control::{
     Action, ClusterSide, ClusterState, Control, ControlConfig, ControlInput, META, PeerInfo,
     Restored, ShardOrder,
 };
 
-fn founder(node: u64) -> Founder {
+pub(super) fn founder(node: u64) -> Founder {
     Founder {
         node: NodeId(node),
         incarnation: Incarnation(1),
@@ -22,7 +25,7 @@ fn founder(node: u64) -> Founder {
         address: format!("host-{node}:1"),
         redis: format!("host-{node}:2"),
         version: "1".into(),
-        formats: 1,
+        formats: 4,
         zone: None,
     }
 }
@@ -45,13 +48,13 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
                 digest: None,
                 quarantined: false,
                 damage: None,
-                indexing: meta::Indexing::Done,
+                indexing: cluster_map::Indexing::Done,
                 forked: false,
                 busy: false,
                 data_bytes: 0,
                 keys_in_doubt: Vec::new(),
                 imports: Vec::new(),
-                term_starts: meta::TermStarts::default(),
+                term_starts: cluster_map::TermStarts::default(),
                 end: None,
                 shard: ShardId(shard),
                 replica: ReplicaId(replica),
@@ -69,7 +72,7 @@ pub(super) fn status(replicas: &[(u32, u64)]) -> NodeStatus {
     }
 }
 
-/// Node 9 of a cluster that node 1 founded, as it starts with a cached map.
+/// Node 9 of a cluster that node 1 bootstrapped, as it starts with a cached map.
 pub(super) struct Member {
     pub(super) control: Control,
     pub(super) map: ClusterMap,
@@ -97,7 +100,7 @@ impl Member {
             listens_first: Duration::ZERO,
             places_libraries: true,
             seed: 1,
-            key: meta::ClusterKey { bytes: [1; 16] },
+            key: cluster_map::ClusterKey { bytes: [1; 16] },
         };
         let restored = Restored {
             cluster: Some(map.cluster),
@@ -110,7 +113,7 @@ impl Member {
             actions: Vec::new(),
             now: AT,
         };
-        member.hear(ControlInput::Greeted(PeerInfo {
+        member.receive(ControlInput::Greeted(PeerInfo {
             node: NodeId(1),
             name: "node-1".into(),
             address: "host-1:1".into(),
@@ -120,15 +123,15 @@ impl Member {
         member
     }
 
-    pub(super) fn hear(&mut self, input: ControlInput) {
+    pub(super) fn receive(&mut self, input: ControlInput) {
         self.control.handle(self.now, input, &mut self.actions);
     }
 
-    /// What is ordered of shard 0 in the next second.
+    /// The orders for shard 0 in the next second.
     pub(super) fn orders(&mut self) -> Vec<ShardOrder> {
         self.now.monotonic += Duration::from_secs(1);
         self.actions.clear();
-        self.hear(ControlInput::Tick);
+        self.receive(ControlInput::Tick);
         let orders = self.actions.iter().filter_map(|action| match action {
             Action::Shard { order, .. } => Some(order.clone()),
             _ => None,
@@ -136,13 +139,13 @@ impl Member {
         orders.collect()
     }
 
-    pub(super) fn hear_map(&mut self) {
+    pub(super) fn receive_map(&mut self) {
         let bytes = Message::Map(self.map.clone()).encode();
         let from = NodeId(1);
-        self.hear(ControlInput::Message { from, bytes });
+        self.receive(ControlInput::Message { from, bytes });
     }
 
-    /// What was ordered to come and go since this was asked last.
+    /// The orders to create and destroy replicas since the last call.
     fn moves(&mut self) -> Vec<ShardOrder> {
         std::mem::take(&mut self.actions)
             .into_iter()
@@ -162,8 +165,8 @@ impl Member {
     pub(super) fn allocate(&mut self) -> ReplicaId {
         let (shard, node) = (META, NodeId(9));
         match self.map.apply(&Change::Allocate { shard, node }).unwrap() {
-            meta::Outcome::Allocated(replica) => replica,
-            meta::Outcome::Done => panic!("it has an id"),
+            cluster_map::Outcome::Allocated(replica) => replica,
+            cluster_map::Outcome::Done => panic!("it has an id"),
         }
     }
 }
@@ -172,11 +175,11 @@ impl Member {
 fn a_learner_of_the_map_that_is_not_there_is_created_once_the_replicas_are_known() {
     let mut member = Member::new(1, false);
     let replica = member.allocate();
-    member.hear_map();
+    member.receive_map();
     assert_eq!(member.moves(), []);
-    member.hear(ControlInput::Status(status(&[])));
+    member.receive(ControlInput::Status(status(&[])));
     assert_eq!(member.moves(), [ShardOrder::Create { replica }]);
-    member.hear(ControlInput::Status(status(&[(0, replica.0)])));
+    member.receive(ControlInput::Status(status(&[(0, replica.0)])));
     assert_eq!(member.moves(), []);
 }
 
@@ -186,7 +189,9 @@ fn a_shard_that_was_removed_during_an_upgrade_gets_the_format_when_it_returns() 
     for (shards, formats) in [(2, 2), (1, 2), (1, 3), (2, 3)] {
         (member.map.shards, member.map.formats) = (shards, formats);
         member.map.epoch += 1;
-        (member.control).adopt(member.map.clone(), &mut member.actions);
+        let mut out = Output::new(std::mem::take(&mut member.actions));
+        (member.control).adopt(member.map.clone(), &mut out);
+        member.actions = out.into_actions();
     }
     let last = member.actions.iter().rev().find_map(|action| match action {
         Action::Shard {
@@ -209,8 +214,8 @@ fn a_voter_is_never_created() {
         role,
     };
     member.map.apply(&place).unwrap();
-    member.hear_map();
-    member.hear(ControlInput::Status(status(&[])));
+    member.receive_map();
+    member.receive(ControlInput::Status(status(&[])));
     assert_eq!(member.moves(), []);
 }
 
@@ -224,8 +229,8 @@ fn a_replica_that_the_map_gave_up_is_destroyed_and_one_that_it_does_not_know_yet
         .apply(&Change::Unplace { shard, replica })
         .unwrap();
     let next = member.map.next_replica;
-    member.hear_map();
-    member.hear(ControlInput::Status(status(&[(0, replica.0), (0, next)])));
+    member.receive_map();
+    member.receive(ControlInput::Status(status(&[(0, replica.0), (0, next)])));
     assert_eq!(member.moves(), [ShardOrder::Destroy { replica }]);
 }
 
@@ -233,17 +238,15 @@ fn a_replica_that_the_map_gave_up_is_destroyed_and_one_that_it_does_not_know_yet
 fn nothing_is_created_by_a_map_that_may_be_old() {
     let mut member = Member::new(1, true);
     let replica = member.allocate();
-    let mut control = member.control;
-    control.map = Some(member.map.clone());
-    member.control = control;
-    member.hear(ControlInput::Status(status(&[])));
+    member.control.view.set_map(member.map.clone());
+    member.receive(ControlInput::Status(status(&[])));
     assert_eq!(member.moves(), []);
-    // Somebody has none that is newer.
+    // A peer reports that it has no newer map.
     let mut theirs = status(&[]);
     theirs.epoch = member.map.epoch;
     let bytes = Message::Status(theirs).encode();
     let from = NodeId(1);
-    member.hear(ControlInput::Message { from, bytes });
+    member.receive(ControlInput::Message { from, bytes });
     assert_eq!(member.moves(), [ShardOrder::Create { replica }]);
 }
 
@@ -253,7 +256,7 @@ fn who_has_an_older_map_is_sent_the_newer_one_and_an_older_one_is_not_taken() {
     member.actions.clear();
     let bytes = Message::Status(status(&[])).encode();
     let from = NodeId(1);
-    member.hear(ControlInput::Message { from, bytes });
+    member.receive(ControlInput::Message { from, bytes });
     let sent = Action::Send {
         to: NodeId(1),
         bytes: Message::Map(member.map.clone()).encode(),
@@ -262,7 +265,7 @@ fn who_has_an_older_map_is_sent_the_newer_one_and_an_older_one_is_not_taken() {
     let newer = member.map.clone();
     member.map.epoch -= 1;
     member.map.nodes.remove(&NodeId(1));
-    member.hear_map();
+    member.receive_map();
     assert_eq!(member.control.map(), Some(&newer));
 }
 
@@ -274,24 +277,24 @@ fn a_follower_sends_a_new_map_only_to_a_node_that_stays_behind() {
     let is_sent_map = |member: &mut Member| {
         member.actions.clear();
         let (from, bytes) = (NodeId(1), Message::Status(theirs.clone()).encode());
-        member.hear(ControlInput::Message { from, bytes });
+        member.receive(ControlInput::Message { from, bytes });
         let bytes = Message::Map(member.map.clone()).encode();
         member.actions.contains(&Action::Send { to: from, bytes })
     };
     assert!(!is_sent_map(&mut member));
     member.allocate();
-    member.hear_map();
+    member.receive_map();
     assert!(!is_sent_map(&mut member), "the leader's copy is in flight");
     assert!(is_sent_map(&mut member));
 }
 
 /// The most shards, so that the throttles of two nodes have a pause.
-const MANY_SHARDS: u32 = meta::SHARDS_MAX;
+const MANY_SHARDS: u32 = cluster_map::SHARDS_MAX;
 
 impl Member {
-    pub(super) fn hear_status(&mut self, status: &NodeStatus) {
+    pub(super) fn receive_status(&mut self, status: &NodeStatus) {
         let (from, bytes) = (NodeId(1), Message::Status(status.clone()).encode());
-        self.hear(ControlInput::Message { from, bytes });
+        self.receive(ControlInput::Message { from, bytes });
     }
 
     /// The epochs of the maps that were sent since the last call.
@@ -309,14 +312,15 @@ impl Member {
 
     /// Makes a new map, and returns its epoch.
     fn change_map(&mut self) -> u64 {
-        self.map.set_settings(self.map.epoch, Vec::new());
-        self.hear(ControlInput::Map(self.map.clone()));
+        self.map
+            .set_settings(cluster_map::Settings::encoded(self.map.epoch, Vec::new()));
+        self.receive(ControlInput::Map(self.map.clone()));
         self.map.epoch
     }
 
     fn pause(&mut self) {
-        self.now.monotonic += self.control.pause();
-        self.hear(ControlInput::Tick);
+        self.now.monotonic += self.control.view.pause();
+        self.receive(ControlInput::Tick);
     }
 }
 
@@ -324,15 +328,15 @@ impl Member {
 fn the_leader_of_a_large_cluster_plans_and_sends_the_map_once_per_pause() {
     let mut member = Member::new(MANY_SHARDS, true);
     let replica = member.allocate();
-    member.hear(ControlInput::Map(member.map.clone()));
+    member.receive(ControlInput::Map(member.map.clone()));
     let mut theirs = status(&[]);
     theirs.epoch = member.map.epoch;
-    member.hear_status(&theirs);
+    member.receive_status(&theirs);
     let mut own = status(&[(0, replica.0)]);
     own.replicas[0].leads = true;
     own.replicas[0].membership = Some(member.map.membership_at_founding(META));
     own.replicas[0].membership.as_mut().unwrap().remove(replica);
-    member.hear(ControlInput::Status(own));
+    member.receive(ControlInput::Status(own));
     member.actions.clear();
     // Each plan asks again for the learner that the shard lacks.
     let plans = |member: &Member| {
@@ -348,7 +352,7 @@ fn the_leader_of_a_large_cluster_plans_and_sends_the_map_once_per_pause() {
     assert_eq!((plans(&member), member.sent_maps()), (1, vec![first]));
     member.change_map();
     let last = member.change_map();
-    member.hear_status(&theirs);
+    member.receive_status(&theirs);
     assert_eq!((plans(&member), member.sent_maps()), (0, vec![]));
     member.pause();
     assert_eq!((plans(&member), member.sent_maps()), (1, vec![last]));
@@ -361,11 +365,11 @@ fn a_follower_in_a_large_cluster_waits_for_the_leaders_pause_before_it_sends_a_m
     let mut member = Member::new(MANY_SHARDS, true);
     let mut theirs = status(&[]);
     theirs.epoch = member.map.epoch;
-    member.hear_status(&theirs);
+    member.receive_status(&theirs);
     let epoch = member.change_map();
     let sent = [(); 4].map(|()| {
         member.pause();
-        member.hear_status(&theirs);
+        member.receive_status(&theirs);
         member.sent_maps()
     });
     assert_eq!(sent, [vec![], vec![], vec![], vec![epoch]]);
@@ -379,7 +383,7 @@ fn a_large_cluster_passes_on_changes_of_leaders_without_a_pause() {
     let follows = status(&[(shard.0, replica.0)]);
     let mut leads = follows.clone();
     leads.replicas[0].leads = true;
-    member.hear_status(&follows);
+    member.receive_status(&follows);
     for (status, leader) in [
         (&leads, Some(node)),
         (&follows, None),
@@ -387,16 +391,16 @@ fn a_large_cluster_passes_on_changes_of_leaders_without_a_pause() {
         (&status(&[]), None),
     ] {
         member.actions.clear();
-        member.hear_status(status);
+        member.receive_status(status);
         let order = ShardOrder::Hint { leader };
         assert!(member.actions.contains(&Action::Shard { shard, order }));
     }
 }
 
 #[test]
-fn strangers_tell_nothing() {
+fn messages_of_non_members_are_ignored() {
     let mut member = Member::new(1, true);
-    member.hear(ControlInput::Greeted(PeerInfo {
+    member.receive(ControlInput::Greeted(PeerInfo {
         node: NodeId(7),
         name: "node-7".into(),
         address: "host-7:1".into(),
@@ -406,17 +410,17 @@ fn strangers_tell_nothing() {
     member.map.epoch += 1;
     let bytes = Message::Map(member.map.clone()).encode();
     let from = NodeId(7);
-    member.hear(ControlInput::Message { from, bytes });
-    assert_eq!(member.control.epoch(), member.map.epoch - 1);
+    member.receive(ControlInput::Message { from, bytes });
+    assert_eq!(member.control.view.epoch(), member.map.epoch - 1);
 }
 
 #[test]
-fn orders_of_a_leader_that_was_deposed_are_not_heard() {
+fn orders_of_a_deposed_leader_are_ignored() {
     let mut member = Member::new(1, true);
     let mut own = status(&[(0, 1)]);
     own.replicas[0].leads = true;
     own.replicas[0].term = 3;
-    member.hear(ControlInput::Status(own));
+    member.receive(ControlInput::Status(own));
     let replica = ReplicaId(8);
     let order = ShardOrder::Promote { replica };
     let from = NodeId(1);
@@ -429,7 +433,7 @@ fn orders_of_a_leader_that_was_deposed_are_not_heard() {
         };
         let bytes = bytes.encode();
         member.actions.clear();
-        member.hear(ControlInput::Message { from, bytes });
+        member.receive(ControlInput::Message { from, bytes });
         let heard = Action::Shard {
             shard,
             order: order.clone(),
@@ -442,43 +446,44 @@ fn orders_of_a_leader_that_was_deposed_are_not_heard() {
 fn nothing_is_planned_with_a_map_that_shard_0_has_not_applied_here() {
     let mut member = Member::new(1, true);
     let replica = member.allocate();
-    member.control.map = Some(member.map.clone());
+    member.control.view.set_map(member.map.clone());
     let mut own = status(&[(0, replica.0)]);
     own.replicas[0].leads = true;
-    member.hear(ControlInput::Status(own.clone()));
+    member.receive(ControlInput::Status(own.clone()));
     let map = member.map.clone();
     assert_eq!(member.orders(), []);
-    member.hear(ControlInput::Map(map));
+    member.receive(ControlInput::Map(map));
     assert_eq!(member.orders(), [], "no entry of its term is applied");
-    own.replicas[0].membership = Some(Membership::new([meta::Member {
+    own.replicas[0].membership = Some(Membership::new([cluster_map::Member {
         replica,
         node: NodeId(9),
         role: Role::Voter,
     }]));
-    member.hear(ControlInput::Status(own));
+    member.receive(ControlInput::Status(own));
     assert_ne!(member.orders(), []);
 }
 
 #[test]
-fn voters_that_change_are_news_and_another_leader_is_none() {
+fn changed_voters_wake_the_balancer_and_a_new_leader_does_not() {
     let led = |voters: u64| {
         let mut status = status(&[(0, 1)]);
-        status.replicas[0].membership =
-            Some(Membership::new((1..=voters).map(|id| meta::Member {
+        status.replicas[0].membership = Some(Membership::new((1..=voters).map(|id| {
+            cluster_map::Member {
                 replica: ReplicaId(id),
                 node: NodeId(id),
                 role: Role::Voter,
-            })));
+            }
+        })));
         status
     };
     let follows = status(&[(0, 1)]);
-    for (before, now, is_news) in [
+    for (before, now, is_newer) in [
         (&led(1), &led(2), true),
         (&led(2), &led(2), false),
         (&led(2), &follows, false),
         (&follows, &led(2), false),
     ] {
-        assert_eq!(has_other_voters(Some(before), now), is_news);
+        assert_eq!(has_other_voters(Some(before), now), is_newer);
     }
     assert!(!has_other_voters(None, &led(1)));
 }
@@ -497,7 +502,7 @@ fn members_are_dialled_where_the_map_says() {
     };
     member.map.apply(&Change::Join(moved)).unwrap();
     member.actions.clear();
-    member.hear_map();
+    member.receive_map();
     assert!(member.actions.contains(&dial("other:1")));
 }
 
@@ -567,7 +572,7 @@ fn a_node_that_stays_away_is_replaced() {
         network.machines[watcher].states.last().copied(),
         Some(ClusterState::Ok)
     );
-    // What it had is destroyed when it comes back.
+    // The node's old replicas are destroyed when it comes back.
     network.start(away);
     network.run(60);
     let map = network.map(watcher);
@@ -634,7 +639,7 @@ fn who_has_just_joined_is_not_taken_for_the_one_that_is_gone() {
         cluster: network.machines[at].disk.cluster,
     };
     network.wipe(at);
-    // The leader has not noticed yet that the old one is gone, and the new one comes to another member first.
+    // The leader has not noticed yet that the old node is gone, and the new node reaches another member first.
     network.handle(leader, ControlInput::Greeted(old));
     network.start_alone(at);
     network.connect(at, other);
@@ -644,9 +649,9 @@ fn who_has_just_joined_is_not_taken_for_the_one_that_is_gone() {
 }
 
 #[test]
-fn members_that_tell_one_address_are_not_taken_for_replaced() {
+fn members_that_share_an_address_do_not_count_as_replaced() {
     let mut network = Network::new(4, 3);
-    // As where machines were cloned with their host name.
+    // This happens if machines are cloned with their host name.
     network.machines[3].address = network.machines[1].address.clone();
     (0..4).for_each(|at| network.start(at));
     network.run(30);
@@ -745,7 +750,7 @@ fn an_election_is_no_loss_of_a_quorum() {
 }
 
 #[test]
-fn turns_are_told_who_leads() {
+fn shards_get_hints_about_their_leaders() {
     let mut network = Network::started(4, 3, 1);
     let leader = network.leader(0).unwrap();
     let node = network.node(leader);
@@ -785,11 +790,11 @@ fn a_voter_leaves_the_map_only_on_a_report_that_is_newer_than_its_placement() {
         role,
     };
     member.map.apply(&place).unwrap();
-    member.hear(ControlInput::Map(member.map.clone()));
+    member.receive(ControlInput::Map(member.map.clone()));
     let mut own = status(&[(0, meta_replica.0)]);
     own.replicas[0].leads = true;
     own.replicas[0].membership = Some(member.map.membership_at_founding(META));
-    member.hear(ControlInput::Status(own));
+    member.receive(ControlInput::Status(own));
 
     let placed = member.map.epoch;
     let mut unplaces = |epoch, membership: &Membership| {
@@ -798,9 +803,9 @@ fn a_voter_leaves_the_map_only_on_a_report_that_is_newer_than_its_placement() {
         theirs.replicas[0].leads = true;
         theirs.replicas[0].membership = Some(membership.clone());
         member.actions.clear();
-        member.hear_status(&theirs);
+        member.receive_status(&theirs);
         member.now.monotonic += Duration::from_secs(1);
-        member.hear(ControlInput::Tick);
+        member.receive(ControlInput::Tick);
         member.actions.iter().any(|action| {
             matches!(action, Action::Shard { order: ShardOrder::Change { change, .. }, .. }
                 if *change == Change::Unplace { shard, replica })
@@ -808,7 +813,7 @@ fn a_voter_leaves_the_map_only_on_a_report_that_is_newer_than_its_placement() {
     };
     assert!(!unplaces(placed - 1, &founded), "it may predate the voter");
     let mut without_majority = founded.clone();
-    without_majority.insert(meta::Member {
+    without_majority.insert(cluster_map::Member {
         replica: ReplicaId(77),
         node: NodeId(7),
         role,
@@ -835,18 +840,21 @@ fn large_settings_are_in_force_at_once_but_stored_once_per_pause() {
     let (mut settings, rules) = (keyspace::Settings::default(), [b'x'; 30 << 10]);
     let mut change = |member: &mut Member, name, rules| {
         settings = settings.changed(&[(name, rules)]).unwrap();
-        (member.map).set_settings(settings.version(), settings.encoded().to_vec());
-        member.hear_map();
+        (member.map).set_settings(cluster_map::Settings::encoded(
+            settings.version(),
+            settings.encoded().to_vec(),
+        ));
+        member.receive_map();
     };
     for name in ["user a", "user b", "user c"] {
         change(&mut member, name, Some(&rules[..]));
     }
     assert_eq!(outcome(&mut member), (vec![1, 2, 3], vec![1]));
     member.now.monotonic += Duration::from_millis(100);
-    member.hear(ControlInput::Tick);
+    member.receive(ControlInput::Tick);
     assert_eq!(outcome(&mut member), (vec![], vec![3]));
     member.allocate();
-    member.hear_map();
+    member.receive_map();
     assert_eq!(outcome(&mut member), (vec![], vec![3]), "other changes");
     for (version, name, rules) in [
         (4, "user a", None),

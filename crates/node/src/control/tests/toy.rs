@@ -1,16 +1,16 @@
-//! Shards without logs: each is its members, its leader and a term. What is ordered of the leader happens
-//! at once, if a majority of voters is up.
+//! Shards without logs: each has only members, a leader and a term. An order to the leader takes effect at once, if a majority of the
+//! voters is up.
 
 use std::collections::BTreeMap;
 
 use base::{NodeId, ReplicaId, ShardId};
-use meta::{
+use cluster_map::{
     Change, ClusterMap, Member, Membership, Outcome, Rejected, ReplicaProgress, ReplicaStatus, Role,
 };
 
 use crate::control::ShardOrder;
 
-/// What a node has and whom it reaches, for [`Toy`] to ask.
+/// The replicas and connections of the nodes, as [`Toy`] needs them.
 pub(super) trait World {
     /// Whether the node runs and has the replica.
     fn has(&self, node: NodeId, shard: ShardId, replica: ReplicaId) -> bool;
@@ -65,7 +65,7 @@ impl Toy {
             && reached > voters.len() / 2
     }
 
-    /// Leaders that lost their majority are gone; where one is possible there is one.
+    /// Deposes the leaders that have lost their majority, and elects one in each shard where that is possible.
     pub(super) fn elect(&mut self, world: &impl World) {
         for shard in self.map.shard_ids() {
             let members: Vec<Member> = self.shards[&shard].membership.members().to_vec();
@@ -142,6 +142,7 @@ impl Toy {
             | ShardOrder::Reinstate(_)
             | ShardOrder::Recover(_)
             | ShardOrder::Format(_)
+            | ShardOrder::OldMember(_)
             | ShardOrder::Found { .. }
             | ShardOrder::Shards(_)
             | ShardOrder::Placed(_) => panic!("{order:?} is no order for a leader"),
@@ -172,13 +173,13 @@ impl Toy {
             digest: None,
             quarantined: false,
             damage: None,
-            indexing: meta::Indexing::Done,
+            indexing: cluster_map::Indexing::Done,
             forked: false,
             busy: false,
             data_bytes: 0,
             keys_in_doubt: Vec::new(),
             imports: Vec::new(),
-            term_starts: meta::TermStarts::default(),
+            term_starts: cluster_map::TermStarts::default(),
             end: None,
             shard,
             replica,

@@ -1,4 +1,4 @@
-//! One snapshot on its way here.
+//! The state of one incoming snapshot transfer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,25 +12,25 @@ use wal::{Disk, SealedSnapshot, SnapshotError, SnapshotId};
 
 use super::pace::Pace;
 use super::sink::{Files, Sink};
-use super::{Received, TransferError, Wanted};
-use crate::startup::Loading;
+use super::{Received, TransferError};
+use crate::snapshot::{LoadError, Loading, Wanted};
 use crate::tiering::Tiering;
-use crate::transfer::{Chunk, Content, Fetch, Kind, Letter, LoadError, Settings};
+use crate::transfer::{Chunk, Content, Fetch, Kind, Letter, Settings};
 
 pub(super) struct Incoming<D: Disk> {
     pub(super) wanted: Wanted,
-    /// A newer one that the same replica has offered meanwhile.
+    /// A newer snapshot that the same replica has offered meanwhile.
     newer: Option<Wanted>,
-    /// Its place in the queue.
+    /// The transfer's position in the queue.
     pub(super) number: u64,
     stage: Stage<D>,
-    /// The last time that something new had come; none before the first look.
+    /// The time of the last progress; `None` before the first poll.
     progress: Option<Duration>,
-    /// Something new has come since the last look.
+    /// Whether there has been progress since the last poll.
     progressed: bool,
     paused: Option<Duration>,
     gone: bool,
-    /// The size of the segments of the state that it replaces, once it has begun.
+    /// The size of the segments of the state that the snapshot replaces; `None` until the transfer has begun.
     pub(super) replaced_bytes: Option<u64>,
 }
 
@@ -39,39 +39,39 @@ enum Stage<D: Disk> {
     Loading(Box<Sealed<D>>),
 }
 
-/// Pieces come and are written, in order.
+/// The stage in which pieces are requested, and written in order.
 struct Receiving<D: Disk> {
-    /// Length and checksum of the whole, from the first piece on.
+    /// The length and checksum of the stream, known from the first piece.
     whole: Option<(u64, u32)>,
     sink: Sink<D>,
-    /// What was asked for, by offset.
+    /// The requested pieces that are not written yet, by offset.
     asked: BTreeMap<u64, Asked>,
-    /// From the first question on.
+    /// The congestion control, created with the first request.
     pace: Option<Pace>,
 }
 
 struct Asked {
     bytes: u32,
-    /// When it was last asked for; none if it is to be asked for at once, or has come and that was noted.
+    /// When the piece was last requested. `None` if it must be requested at once, or if its arrival has been passed to [`Pace`].
     at: Option<Duration>,
     arrived: Option<Vec<u8>>,
 }
 
-/// All is written; it is read back into memory.
+/// The stage in which the complete file is loaded into memory.
 struct Sealed<D: Disk> {
     file: SealedSnapshot<D>,
-    /// Whether the old state is gone.
+    /// Whether the replica has dropped its old state.
     may_load: bool,
-    /// With the time at which it began.
+    /// The load in progress, with its start time.
     loading: Option<(Loading<D>, Duration)>,
     bytes: u64,
 }
 
-/// Why it ended early.
+/// Why a transfer has ended early.
 pub(super) enum Ended {
-    NoRoom {
+    NoSpace {
         error: SnapshotError,
-        /// It would fit without the replica's old segments.
+        /// Whether the snapshot would fit without the replica's old segments.
         is_crowded: bool,
     },
     Failed(TransferError),
@@ -82,7 +82,7 @@ pub(super) enum Ended {
 impl From<SnapshotError> for Ended {
     fn from(error: SnapshotError) -> Ended {
         match error {
-            SnapshotError::NoRoom { .. } => Ended::NoRoom {
+            SnapshotError::NoSpace { .. } => Ended::NoSpace {
                 error,
                 is_crowded: false,
             },
@@ -123,12 +123,12 @@ impl<D: Disk> Incoming<D> {
         }
     }
 
-    /// What was last wanted.
+    /// The snapshot that was requested last.
     pub(super) fn latest(&self) -> Wanted {
         self.newer.unwrap_or(self.wanted)
     }
 
-    /// Takes note of what is wanted now. False if this one must give way to it.
+    /// Records the snapshot that is wanted now. Returns `false` if this transfer must be replaced by one for that snapshot.
     pub(super) fn follow(&mut self, wanted: Wanted) -> bool {
         if wanted == self.wanted {
             self.newer = None;
@@ -138,7 +138,7 @@ impl<D: Disk> Incoming<D> {
         let is_newer = source(&wanted) == source(&self.wanted)
             && wanted.id.index > self.wanted.id.index
             && self.received() > 0;
-        // A verified one needs no sender any more, and the replica may have dropped its state for it.
+        // A verified snapshot no longer needs the sender, and the replica may already have dropped its state for it.
         let goes_on = is_newer || self.is_verified() && wanted.replica == self.wanted.replica;
         if goes_on {
             self.newer = Some(wanted);
@@ -150,7 +150,7 @@ impl<D: Disk> Incoming<D> {
         matches!(self.stage, Stage::Loading(_))
     }
 
-    /// False unless it is verified.
+    /// Allows the load to begin. Returns `false` unless the snapshot is verified.
     pub(super) fn begin_load(&mut self) -> bool {
         if let Stage::Loading(sealed) = &mut self.stage {
             sealed.may_load = true;
@@ -158,13 +158,13 @@ impl<D: Disk> Incoming<D> {
         self.is_verified()
     }
 
-    /// Goes on to the newer one.
+    /// Restarts the transfer with the newer snapshot.
     pub(super) fn switch(&mut self) {
         let (latest, number) = (self.latest(), self.number);
         *self = Incoming::new(latest, number);
     }
 
-    /// How many bytes are here.
+    /// The number of bytes received.
     pub(super) fn received(&self) -> u64 {
         match &self.stage {
             Stage::Receiving(receiving) => receiving.sink.offset,
@@ -180,7 +180,7 @@ impl<D: Disk> Incoming<D> {
         self.paused.is_some_and(|until| now < until)
     }
 
-    /// Begins anew after that moment, behind those that wait already.
+    /// Restarts the transfer at `until`, behind the transfers that are already waiting.
     pub(super) fn pause(&mut self, until: Duration, number: u64) {
         self.start_over();
         self.number = number;
@@ -188,27 +188,26 @@ impl<D: Disk> Incoming<D> {
         self.progress = None;
     }
 
-    /// Nothing is left of it.
+    /// Ends the transfer, and removes its unfinished file.
     pub(super) fn abandon(mut self) {
         self.start_over();
     }
 
     fn start_over(&mut self) {
-        // A file that is left behind has a temporary name: the next one replaces it, or the next start
-        // removes it.
+        // A file that cannot be removed has a temporary name: the next transfer replaces it, or the next start removes it.
         match self.take_stage() {
             Stage::Receiving(receiving) => receiving.sink.abandon(),
             Stage::Loading(sealed) => drop(sealed.file.abandon()),
         }
     }
 
-    /// Hands out the stage; what is left is the beginning.
+    /// Takes the current stage, and resets the transfer to its beginning.
     fn take_stage(&mut self) -> Stage<D> {
         let beginning = Receiving::new(self.wanted);
         std::mem::replace(&mut self.stage, Stage::Receiving(Box::new(beginning)))
     }
 
-    /// What was asked and not answered is to be asked again at once.
+    /// Marks the unanswered requests to be repeated at once.
     pub(super) fn connected(&mut self) {
         if let Stage::Receiving(receiving) = &mut self.stage {
             for asked in receiving.asked.values_mut() {
@@ -217,7 +216,7 @@ impl<D: Disk> Incoming<D> {
         }
     }
 
-    /// Takes an answer. One that nobody waits for changes nothing.
+    /// Accepts an answer. An answer to no pending request is ignored.
     pub(super) fn take(&mut self, chunk: &Chunk<'_>) {
         let Stage::Receiving(receiving) = &mut self.stage else {
             return;
@@ -227,7 +226,7 @@ impl<D: Disk> Incoming<D> {
                 self.gone = true;
                 return;
             }
-            // It is asked again when patience ends; but the other is there.
+            // The request is repeated after its timeout. The answer shows that the sender is alive, which counts as progress.
             Content::Busy => {
                 self.progressed = true;
                 return;
@@ -242,7 +241,7 @@ impl<D: Disk> Incoming<D> {
             .whole
             .is_some_and(|whole| whole != (length, checksum))
         {
-            // It was made anew over there; the pieces of the two do not fit together.
+            // The sender has rewritten the file, so the old and the new pieces do not fit together.
             self.start_over();
             return;
         }
@@ -258,7 +257,7 @@ impl<D: Disk> Incoming<D> {
         self.progressed = true;
     }
 
-    /// Goes on with what can be done now. Returns [`Received::Verified`] once, and then [`Received::Loaded`].
+    /// Advances the transfer. Returns [`Received::Verified`] once, and later [`Received::Loaded`].
     pub(super) fn run(
         &mut self,
         now: Duration,
@@ -294,10 +293,10 @@ impl<D: Disk> Incoming<D> {
         Ended::Failed(error)
     }
 
-    /// When there is something to do, if nothing comes before.
+    /// When the transfer needs the next poll, if no input arrives earlier.
     pub(super) fn due(&self, now: Duration, settings: &Settings) -> Option<Duration> {
         if let Some(until) = self.paused {
-            // After that it waits for its turn.
+            // Once the pause has ended, no timer is needed: the transfer starts when one of the running transfers ends.
             return Some(until).filter(|&until| now < until);
         }
         match &self.stage {
@@ -436,7 +435,7 @@ impl<D: Disk> Sealed<D> {
 }
 
 impl<D: Disk> Receiving<D> {
-    /// Lets the pace know how long pieces took.
+    /// Reports the round-trip times of the pieces that have arrived to [`Pace`].
     fn note_arrivals(&mut self, now: Duration, settings: &Settings) {
         let Some(pace) = &mut self.pace else { return };
         for piece in self.asked.values_mut() {
@@ -448,7 +447,7 @@ impl<D: Disk> Receiving<D> {
         }
     }
 
-    /// Writes what has come and follows what is written.
+    /// Writes the pieces that have arrived, up to the first gap.
     fn write(&mut self, files: &mut Files<'_, D>) -> Result<(), Ended> {
         let Some((length, _)) = self.whole else {
             return Ok(());
@@ -462,14 +461,15 @@ impl<D: Disk> Receiving<D> {
             first.remove();
         }
         if self.sink.is_checking() {
-            // These were requested before the manifest was known.
+            // Drop the pending requests. They were made before the manifest (the list of value segments that starts the transfer) showed
+            // that this node already has the segment.
             self.asked.clear();
             self.sink.check(files)?;
         }
         Ok(())
     }
 
-    /// Asks for what comes next, and again for what did not come.
+    /// Requests the next pieces that fit the window, and repeats the requests that have timed out.
     fn ask(
         &mut self,
         now: Duration,
@@ -488,7 +488,7 @@ impl<D: Disk> Receiving<D> {
             Some((offset, asked)) => offset + u64::from(asked.bytes),
             None => self.sink.offset,
         };
-        // Before the first piece has come, nobody knows how many there are.
+        // The length is unknown until the first piece arrives, so only one is requested until then.
         while next < length.min(self.sink.end)
             && (self.asked.is_empty() || (self.whole.is_some() && on_its_way < pace.window()))
         {

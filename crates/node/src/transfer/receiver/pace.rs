@@ -1,32 +1,33 @@
-//! How much of a snapshot is asked for at once.
+//! Congestion control for a snapshot transfer: how many bytes are requested at once.
 //!
-//! What is on its way is ahead of a heartbeat that is sent now. On a fast link that is nothing; on a slow one a
-//! window that is always the same would hold heartbeats up for longer than an election takes. So the window goes by
-//! how long pieces wait on the link: the time that a piece took, less the shortest time that any took of late. It grows
-//! while that is little, and is halved when it is much, as LEDBAT does it (RFC 6817).
+//! A heartbeat queues behind all pieces in flight. On a slow link, a fixed window could delay it for longer than an election timeout. So
+//! the window follows the queuing delay: a piece's round-trip time minus the shortest recent one. The window grows while that delay is
+//! small, and is halved when it is large, as in LEDBAT (RFC 6817).
 
 use std::time::Duration;
 
 use super::super::Settings;
 
-/// So long pieces may wait on the link.
+/// The queuing delay above which the window is halved.
 const WAIT_MOST: Duration = Duration::from_millis(60);
-/// The way to the other node may change: what pieces took before the last so long, or twice that, does not count.
+/// The shortest round-trip time is measured in periods of this length. Only the current and the previous period count, because the
+/// network route may change.
 const OF_LATE: Duration = Duration::from_secs(30);
-/// Nodes up to 0.3.0 drop requests once 32 are waiting, which two transfers share.
+/// After a lost piece, the window is limited to this many pieces. Nodes up to version 0.3.0 drop requests once 32 are queued, and two
+/// transfers may share that limit.
 const SAFE_PIECES: u64 = 16;
 
-/// See the module.
+/// The window of one transfer.
 #[derive(Debug)]
 pub(super) struct Pace {
     window: u64,
     /// The limit of the window since a piece was lost, until the next span of [`OF_LATE`].
     ceiling: u64,
-    /// The shortest time that a piece took, in the present and in the last span of [`OF_LATE`].
+    /// The shortest round-trip time of a piece, in the current and in the previous span of [`OF_LATE`].
     least: [Duration; 2],
-    /// When the present one began.
+    /// When the current span began.
     since: Duration,
-    /// When the window was last halved: what was asked for before says nothing about the new one.
+    /// When the window was last halved. Pieces requested before that say nothing about the new window.
     halved: Duration,
 }
 
@@ -41,18 +42,18 @@ impl Pace {
         }
     }
 
-    /// So many bytes may be on their way.
+    /// The most bytes that may be in flight.
     pub(super) fn window(&self) -> u64 {
         self.window
     }
 
-    /// So large is the next piece. There are two on their way, or the link would have nothing to do at times.
+    /// The size of the next piece. It is at most half the window, so that two pieces are in flight and the link is never idle.
     pub(super) fn piece(&self, settings: &Settings) -> u32 {
         let most = settings.chunk_bytes.clamp(1, Settings::CHUNK_BYTES_MAX);
         (self.window / 2).clamp(smallest(settings), u64::from(most)) as u32
     }
 
-    /// A piece has come that was asked for at that time.
+    /// Adjusts the window for a piece that was requested at `asked` and has arrived.
     pub(super) fn arrived(
         &mut self,
         asked: Duration,
@@ -77,7 +78,7 @@ impl Pace {
         }
     }
 
-    /// A piece that was asked for at that time did not come.
+    /// Shrinks the window for a piece that was requested at `asked` and has timed out.
     pub(super) fn lost(&mut self, asked: Duration, now: Duration, settings: &Settings) {
         self.halve(asked, now, settings);
         self.ceiling = SAFE_PIECES * u64::from(settings.chunk_bytes);
@@ -92,7 +93,7 @@ impl Pace {
     }
 }
 
-/// A piece of this size still holds nobody up at 40 KB a second.
+/// The smallest piece and window. It delays other traffic little even at 40 KB per second.
 fn smallest(settings: &Settings) -> u64 {
     u64::from(settings.chunk_bytes / 16).max(1)
 }

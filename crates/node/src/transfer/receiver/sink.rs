@@ -1,14 +1,16 @@
 //! Stores a [stream](crate::transfer::stream) in order: each segment durably, and then the snapshot.
 //!
-//! A segment that is here already is read and checked instead. Only its last byte is fetched, which shows the sender the progress.
+//! A segment that this node already has is verified locally instead of fetched. Only its last byte is requested, so that the sender sees
+//! how far the transfer has come.
 
 use std::sync::Arc;
 
 use keyspace::tier::Segments;
 use wal::{Disk, SealedSnapshot, SegmentRef, SnapshotWriter, Snapshots};
 
+use super::TransferError;
 use super::incoming::Ended;
-use super::{TransferError, Wanted};
+use crate::snapshot::Wanted;
 use crate::tiering::{Adoption, Tiering};
 use crate::transfer::stream::{BLOCK_BYTES, Manifest};
 
@@ -22,9 +24,9 @@ pub(super) struct Files<'f, D: Disk> {
 
 pub(super) struct Sink<D: Disk> {
     wanted: Wanted,
-    /// The next byte that it needs.
+    /// The offset of the next byte that the sink needs.
     pub(super) offset: u64,
-    /// Where the next segment begins that it may not need.
+    /// The offset at which requests must stop, because the segment there may already exist locally.
     pub(super) end: u64,
     manifest: Option<Manifest>,
     /// The number of complete segments.
@@ -34,12 +36,12 @@ pub(super) struct Sink<D: Disk> {
 
 enum Part<D: Disk> {
     Manifest(Vec<u8>),
-    /// A local copy: how much of it was read, and the checksum of that.
+    /// A local copy is being verified: the bytes read so far, and their checksum.
     Checking(u64, u32),
-    /// The last byte of an intact one.
+    /// The local copy is intact, and only its last byte is fetched.
     Skipping,
     Segment(Adoption<D>),
-    /// With the checksum so far, as the sender has it.
+    /// The snapshot file is being written, with the checksum so far, computed as the sender does.
     Snapshot(Box<SnapshotWriter<D>>, u32),
 }
 
@@ -60,7 +62,8 @@ impl<D: Disk> Sink<D> {
         matches!(self.part, Part::Checking(..))
     }
 
-    /// Takes the bytes at its offset in a stream of that length. It drops those from a segment on that it has to check.
+    /// Writes `bytes` at the sink's offset in a stream of `length` bytes. If it reaches a segment that has a local copy, it discards the
+    /// rest of `bytes`, because that copy must be verified first.
     pub(super) fn write(
         &mut self,
         mut bytes: &[u8],
@@ -106,7 +109,8 @@ impl<D: Disk> Sink<D> {
         Ok(())
     }
 
-    /// Reads a block of a local copy. One that is damaged is fetched, and so replaced.
+    /// Verifies the next block of a segment's local copy. If the copy is damaged, the segment is fetched from the sender and replaces
+    /// it.
     pub(super) fn check(&mut self, files: &mut Files<'_, D>) -> Result<(), Ended> {
         let (Some((segment, end)), Part::Checking(read, crc)) = (self.segment(), &mut self.part)
         else {
@@ -179,7 +183,7 @@ impl<D: Disk> Sink<D> {
         Ok(())
     }
 
-    /// Once the end is reached, moves it to the first local copy from that segment on.
+    /// Once `end` is reached, advances it to the next segment with a local copy, starting at segment `first`.
     fn find_end(&mut self, first: usize, files: &Files<'_, D>) {
         if let Some(manifest) = self.manifest.as_ref().filter(|_| self.end <= self.offset) {
             let next = manifest.segments[first..]
@@ -222,7 +226,7 @@ impl<D: Disk> Files<'_, D> {
         let full = std::io::Error::new(std::io::ErrorKind::StorageFull, text);
         let error = tiering.segment_error("store", first.id, full);
         let old = tiering.shard_bytes(wanted.id.shard, self.snapshots, self.pinned);
-        Err(Ended::NoRoom {
+        Err(Ended::NoSpace {
             error,
             is_crowded: needed <= free + old,
         })

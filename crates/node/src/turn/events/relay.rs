@@ -1,49 +1,50 @@
-//! Passes the messages of a shard's transactions and scripts on to shard 0, which orders them. See ADR 44.
+//! Passes the Pub/Sub messages of a shard's transactions and scripts on to shard 0, which orders them. See ADR 44.
 //!
-//! The leader sends them. Followers keep the recent ones, so that a new leader can send them again. Shard 0 skips what it has, and
-//! disconnects all subscribers if something is missing.
+//! The leader sends them. Followers keep the recent ones, so that a new leader can send them again. Shard 0 skips duplicates, and
+//! disconnects all subscribers if a message is missing.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use base::Db;
 use base::layout::{Layout, Plain};
-use commands::blocking::FINDS;
-use commands::cross::{self, GUARD};
-use commands::messages::{RELAY, Relayed, UNORDERED};
-use commands::transaction::EXEC;
+use engine::blocking::FINDS;
+use engine::cross::{self, GUARD};
+use engine::messages::{RELAY, Relayed, UNORDERED};
+use engine::transaction::EXEC;
 use keyspace::{EntryId, Notice};
 use shard::{Commands, Response};
 
-use crate::TurnConfig;
+use crate::turn::TurnConfig;
 
-/// Beyond this, a leader drops its oldest messages.
+/// A leader whose queue exceeds this size drops its oldest messages.
 const QUEUE_BYTES: usize = 128 << 20;
-/// The size of a request, and of what a follower keeps. A leader with more proposes nothing.
+/// The size limit of a request to shard 0, and of a follower's queue. While a leader's queue is larger, it proposes no new writes.
 const REQUEST_BYTES: usize = 4 << 20;
-/// So many requests of at most this size may be in flight, so that messages leave before a client can react to their writes. Each repeats
-/// the ones before it, which it may overtake.
+/// Limits on concurrent requests to shard 0: their number, and the size of the queue. Not waiting for the previous request lets a
+/// message leave before any client can react to the write that published it. Each request repeats the messages of the earlier ones,
+/// because it may overtake them.
 const OVERLAP: (usize, usize) = (8, 64 << 10);
-/// Messages are kept for this many election timeouts.
+/// Messages stay in the queue for at most this many election timeouts.
 const KEPT_ELECTIONS: u32 = 20;
 
-/// See the module.
+/// The queue of messages for shard 0, and the replies that wait for them.
 #[derive(Default)]
-pub(in crate::turn) struct Relay {
-    /// Each entry with the time of its apply and its [`Relayed`].
+pub(super) struct Relay {
+    /// For each log entry with messages: its id, when it was applied, and its encoded [`Relayed`].
     queue: VecDeque<(EntryId, Duration, Vec<u8>)>,
     queue_bytes: usize,
-    /// The last entry with messages while the replica here was the leader.
-    pub(in crate::turn) owed: EntryId,
-    /// Shard 0 has the messages up to here.
+    /// This replica must relay the messages up to this entry: the last one with messages that it has seen while it was the leader.
+    pub(super) owed: EntryId,
+    /// Shard 0 has the messages up to this entry.
     confirmed: EntryId,
-    /// The number of requests in flight, and the last entry in them.
+    /// The number of requests in flight, and the last log entry that the newest of them covers.
     in_flight: (usize, EntryId),
-    /// Present while shard 0 does not take them: when to try again.
+    /// The time of the next retry, while shard 0 refuses requests.
     retry_at: Option<Duration>,
-    /// A reply has timed out. No replies are held back until shard 0 takes a request.
+    /// A held reply has timed out. No replies are held back until shard 0 accepts a request.
     is_stalled: bool,
-    /// Replies that wait for the messages up to an entry, at most until that time.
+    /// Held replies, each with the log entry whose messages shard 0 must confirm first, and with a deadline.
     held: VecDeque<(EntryId, Duration, Response)>,
 }
 
@@ -53,13 +54,13 @@ impl Relay {
         self.queue.is_empty() && !self.is_behind() && !self.holds_replies()
     }
 
-    pub(in crate::turn) fn holds_replies(&self) -> bool {
+    pub(super) fn holds_replies(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Whether new writes are to wait until shard 0 has taken more.
+    /// Whether new writes must wait until shard 0 has accepted more messages.
     #[inline]
-    pub(in crate::turn) fn is_congested(&self) -> bool {
+    pub(super) fn is_congested(&self) -> bool {
         self.queue_bytes > REQUEST_BYTES && self.is_behind() && self.retry_at.is_none()
     }
 
@@ -89,8 +90,8 @@ impl Relay {
         self.queue.len() > before
     }
 
-    /// A request has ended.
-    pub(in crate::turn) fn end_request(&mut self, taken: Option<EntryId>, retry_at: Duration) {
+    /// Handles the end of a request to shard 0. `taken` is the last log entry that it covered, or `None` if shard 0 has not applied it.
+    pub(super) fn end_request(&mut self, taken: Option<EntryId>, retry_at: Duration) {
         self.in_flight.0 -= 1;
         self.confirmed = taken
             .filter(|it| it.is_after(self.confirmed))
@@ -99,7 +100,7 @@ impl Relay {
         self.is_stalled &= self.retry_at.is_some();
     }
 
-    /// The request for shard 0 with its last entry, if one is due.
+    /// Returns the next request for shard 0, if one is due, and the last log entry that it covers.
     pub(super) fn next_request(
         &mut self,
         now: Duration,
@@ -134,7 +135,8 @@ impl Relay {
             entries.extend_from_slice(bytes);
         }
         if entries.is_empty() {
-            // Only shard 0 knows whether they had arrived.
+            // The unconfirmed messages are no longer in the queue. Send an empty placeholder, so that shard 0 can check whether it has
+            // received them.
             entries = Plain::encode(&Relayed {
                 after: last,
                 entry: last,
@@ -150,19 +152,20 @@ impl Relay {
         Some((Commands::at_once(&RELAY, Db::default(), &args), last))
     }
 
-    /// Holds replies back until shard 0 has the messages before them, so that the next messages of their clients come later.
+    /// Holds back the `responses` that `must_wait` selects until shard 0 has all messages published so far, and releases earlier ones.
+    /// So whatever a client publishes after its reply is ordered after these messages.
     pub(super) fn hold(
         &mut self,
         responses: &mut Vec<Response>,
         must_wait: impl Fn(&Response) -> bool,
         now: Duration,
-        patience: Duration,
+        request_timeout: Duration,
     ) {
-        // Without messages, the refused request only asked whether old ones have arrived.
+        // If the queue is empty, the refused request was only a placeholder (see `next_request`), which is not worth waiting for.
         let gives_up = self.is_stalled || self.retry_at.is_some() && self.queue.is_empty();
         if self.is_behind() && !gives_up {
             let held = responses.extract_if(.., |it| must_wait(it));
-            (self.held).extend(held.map(|it| (self.owed, now + patience, it)));
+            (self.held).extend(held.map(|it| (self.owed, now + request_timeout, it)));
         }
         while let Some((entry, until, response)) = self.held.pop_front_if(|(entry, until, _)| {
             !entry.is_after(self.confirmed) || gives_up || self.is_stalled || *until <= now
@@ -176,7 +179,8 @@ impl Relay {
     }
 }
 
-/// Whether it answers a step of a transaction across shards or, if its turn `has_messages`, a script or a transaction.
+/// Whether the request that `response` answers may have published messages. That is assumed for any step of a cross-shard transaction.
+/// For a script or `EXEC`, it is assumed only if this turn has collected messages (`has_messages`).
 pub(super) fn may_publish(response: &Response, has_messages: bool) -> bool {
     let mut found = false;
     if response.outcome.is_ok() {

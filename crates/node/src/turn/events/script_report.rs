@@ -1,16 +1,17 @@
-//! Tells the client's node what a forwarded script has done: the keys that it read, for tracking, and the counts of its calls.
+//! Reports the effects of a forwarded script to the client's node: the keys that it read, for tracking, and the counts of its calls.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use base::{lock, varint};
-use commands::{Flags, ScriptEvent, ScriptObserver};
+use engine::{Flags, ScriptEvent, ScriptObserver};
 
 use crate::wire::Feed;
 
-/// With more bytes of keys, the client's cache is flushed instead. Further counts are dropped.
+/// The size limit for the keys, and for the call counts. If the keys exceed it, the client's whole cache is flushed instead of tracking
+/// them. Counts beyond it are dropped.
 const BYTES_MAX: usize = 1 << 20;
 
-/// What the scripts of one request have done.
+/// The keys read and the calls made by the scripts of one request.
 #[derive(Clone, Debug, Default)]
 pub(in crate::turn) struct ScriptReport(Arc<Mutex<Collected>>);
 
@@ -21,7 +22,7 @@ struct Collected {
 }
 
 impl ScriptReport {
-    /// Collects the counts, and the keys too if the client `tracks` them.
+    /// Returns an observer that records the scripts' call counts in this report, and also the keys read if the client `tracks` keys.
     pub(in crate::turn) fn observer(&self, tracks: bool) -> ScriptObserver {
         let report = self.clone();
         let observer = ScriptObserver::new(move |event| match event {
@@ -38,7 +39,7 @@ impl ScriptReport {
     }
 
     fn note_keys(&self, args: &[&[u8]]) {
-        if let Some(command) = commands::by_name(args[0])
+        if let Some(command) = engine::by_name(args[0])
             && let Ok(spec) = command.spec.check(args)
             && spec.flags.contains(Flags::READONLY)
         {
@@ -51,7 +52,7 @@ impl ScriptReport {
         }
     }
 
-    /// The messages for the request with this id.
+    /// Empties the report, and returns its keys and counts as messages for the node that forwarded the request `id`.
     pub(in crate::turn) fn take(&self, id: u64) -> Vec<Feed> {
         let Collected { keys, trace } = std::mem::take(&mut *self.lock());
         let mut messages = Vec::new();
@@ -70,7 +71,7 @@ impl ScriptReport {
     }
 }
 
-/// Hands the keys to the connection that sent the script.
+/// Hands the keys that a forwarded script has read to the connection that sent it. `None` means that there were too many to list.
 pub(super) fn report_reads(keys: Option<&[u8]>, observer: &ScriptObserver) {
     let keys: Option<Vec<&[u8]>> =
         keys.map(|mut bytes| std::iter::from_fn(|| varint::take_bytes(&mut bytes).ok()).collect());

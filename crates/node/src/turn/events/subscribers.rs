@@ -4,27 +4,28 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::NodeId;
-use commands::messages::is_ordered;
+use engine::messages::is_ordered;
 use keyspace::{CLIENT_EVENT, Class, Classes, LOST, Notice};
 use shard::Shard;
 
 use super::LastEvents;
 use super::backlog::Backlog;
-use crate::TurnConfig;
-use crate::wire::{Feed, Heard, Outbox, Topics};
+use crate::turn::TurnConfig;
+use crate::wire::{EventRef, Feed, Outbox, Topics};
 
-/// Further events of one entry are [`LOST`], unless they are messages: they share the connection with the log.
+/// Beyond this size, an entry's events other than Pub/Sub messages are replaced by [`LOST`]: events share the connection with the log.
 const ENTRY_BYTES: usize = 16 << 20;
-/// Of [`Heard::encode`].
+/// The overhead of an event in [`EventRef::encode`].
 const HEADER_BYTES: usize = 12;
 /// A subscription ends after this many election timeouts without a renewal.
 const EXPIRY_ELECTIONS: u32 = 10;
 
-/// See the module.
+/// The subscriptions of other nodes, and the backlog from which they can resume.
 #[derive(Default)]
-pub(in crate::turn) struct Subscribers {
+pub(super) struct Subscribers {
     by_node: BTreeMap<NodeId, Subscriber>,
-    /// A former leader sends until then: its successor may have applied the last entries as a follower.
+    /// A former leader keeps sending events until this time. Its successor may have applied the last entries while it was still a
+    /// follower, and so will not send their events.
     sends_until: Duration,
     pub(super) backlog: Backlog,
 }
@@ -33,21 +34,23 @@ struct Subscriber {
     version: u64,
     topics: Topics,
     renewed_at: Duration,
-    /// The last entry that had events for it, or that was applied before they were collected.
+    /// The last entry that had events for this subscriber, or whose events were not collected for it. A subscriber that has not reached
+    /// this index has a gap.
     after: u64,
-    /// The same for messages alone, whatever its topics.
+    /// Like `after`, but for Pub/Sub messages alone, whatever the subscriber's topics.
     last_message: u64,
-    /// The term and time of the last message since the renewal.
+    /// The term and time of the last `Feed::Events` sent to this subscriber. `None` if there was none since its last renewal.
     sent: Option<(u64, Duration)>,
-    /// After topics were added: the version, `after` and index of a heartbeat that shows no gap in the earlier ones.
+    /// Set when a renewal adds topics: the `version`, `after` and `index` of one last heartbeat for the old subscription. That heartbeat
+    /// shows the subscriber that it has missed nothing on the old topics.
     previous: Option<(u64, u64, u64)>,
-    /// See [`Feed::Resume`].
+    /// Set when the subscriber has found a gap: the log index after which it wants the events again, from the backlog.
     resumes_at: Option<u64>,
 }
 
 impl Subscriber {
     fn message(&self, (version, after, index): (u64, u64, u64), events: Vec<u8>) -> Feed {
-        // Nodes of format 2 never ask for messages, and could not read the difference.
+        // The node does not subscribe to Pub/Sub messages, so it cannot miss any.
         let last_message = if self.topics.has(Topics::MESSAGES) {
             self.last_message
         } else {
@@ -64,16 +67,17 @@ impl Subscriber {
 }
 
 impl Subscribers {
-    pub(in crate::turn) fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.by_node.is_empty()
     }
 
-    pub(in crate::turn) fn remove(&mut self, node: NodeId) {
+    pub(super) fn remove(&mut self, node: NodeId) {
         self.by_node.remove(&node);
     }
 
-    /// What entries must collect for them. Keyspace events are collected anyway, as the cluster's setting says.
-    pub(in crate::turn) fn classes(&self) -> Classes {
+    /// The event classes that applied entries must collect for the subscribers. `Topics::EVENTS` adds none, because the classes in
+    /// `notify-keyspace-events` are always collected.
+    pub(super) fn classes(&self) -> Classes {
         let mut classes = Classes::default();
         for Subscriber { topics, .. } in self.by_node.values() {
             if topics.has(Topics::CHANGES) {
@@ -99,7 +103,7 @@ impl Subscribers {
         if topics.is_empty() {
             return;
         }
-        // An entry that is being applied does not collect the changes that are asked for now.
+        // If a job is applying an entry, it may not be collecting key changes, so the subscription starts after that entry.
         let start = shard.applied() + u64::from(shard.is_applying() && topics.has(Topics::CHANGES));
         let last_message = old.as_ref().map_or(shard.applied(), |old| old.last_message);
         let (after, previous) = match old {
@@ -126,14 +130,14 @@ impl Subscribers {
         self.by_node.insert(node, subscriber);
     }
 
-    /// Takes a [`Feed::Resume`].
+    /// Handles a [`Feed::Resume`]: `node` has found a gap, and wants the events after log index `position` again.
     pub(super) fn resume(&mut self, node: NodeId, position: u64) {
         self.by_node
             .entry(node)
             .and_modify(|it| it.resumes_at = Some(position));
     }
 
-    /// Adds the events of the entries that were just applied to the backlog, until that time.
+    /// Adds the events of the entries that were just applied to the backlog, where they expire at `until`.
     pub(super) fn record(
         &mut self,
         notices: &[(u64, Vec<Notice>)],
@@ -148,14 +152,15 @@ impl Subscribers {
                 bytes if bytes > limit_bytes => self.backlog.skip(*index),
                 bytes => {
                     let mut events = Vec::with_capacity(bytes);
-                    wanted().for_each(|notice| Heard::of(notice).encode(&mut events));
+                    wanted().for_each(|notice| EventRef::of(notice).encode(&mut events));
                     self.backlog.push(*index, events, until, limit_bytes);
                 }
             }
         }
     }
 
-    /// The events up to entry `skipped` were not collected. That is a gap only as far as there can have been any.
+    /// Notes that the events up to entry `skipped` were not collected. Subscribers see a gap only up to the index in `last` for their
+    /// topics, because later entries had no such events.
     pub(super) fn skip(&mut self, skipped: u64, last: LastEvents) {
         for subscriber in self.by_node.values_mut() {
             subscriber.after = subscriber
@@ -167,7 +172,7 @@ impl Subscribers {
         }
     }
 
-    /// Sends the events of the entries that were just applied, and heartbeats. A follower only keeps its place in the stream.
+    /// Sends the events of the entries that were just applied, and heartbeats. A follower only tracks its position in the stream.
     pub(super) fn send(
         &mut self,
         shard: &Shard,
@@ -249,7 +254,7 @@ impl Subscribers {
 
 fn is_for(notice: &Notice, topics: Topics) -> bool {
     match notice.class {
-        // Before format 3, messages go to all nodes without a subscription.
+        // Entries before format 3 have messages that are not ordered by the log.
         Class::Published => topics.has(Topics::MESSAGES) && is_ordered(notice),
         Class::Flushed if notice.event == LOST => true,
         Class::Called if notice.event != CLIENT_EVENT => topics.has(Topics::CALLS),
@@ -269,23 +274,23 @@ fn encode<'n>(notices: impl Iterator<Item = &'n Notice>, subscriber: NodeId) -> 
     let (mut out, mut event_bytes) = (Vec::new(), 0);
     for notice in notices {
         if notice.class != Class::Published {
-            let had_room = event_bytes <= ENTRY_BYTES;
+            let had_space = event_bytes <= ENTRY_BYTES;
             event_bytes += size_bytes(notice);
             if event_bytes > ENTRY_BYTES {
-                if had_room {
-                    out.extend(Heard::signal(Class::Flushed, LOST));
+                if had_space {
+                    out.extend(EventRef::signal(Class::Flushed, LOST));
                 }
                 continue;
             }
         }
-        let heard = Heard::of(notice);
-        match <[u8; 8]>::try_from(heard.text) {
-            // Undoes what `Guests::admit` did to the id, if the client is one of this subscriber.
+        let event = EventRef::of(notice);
+        match <[u8; 8]>::try_from(event.text) {
+            // Reverses the XOR that `RemoteRequests::admit` applied to the client id, if the client is on this subscriber's node.
             Ok(id) if notice.class == Class::Called && notice.event == CLIENT_EVENT => {
                 let text = &(u64::from_le_bytes(id) ^ subscriber.0).to_le_bytes();
-                Heard { text, ..heard }.encode(&mut out);
+                EventRef { text, ..event }.encode(&mut out);
             }
-            _ => heard.encode(&mut out),
+            _ => event.encode(&mut out),
         }
     }
     out

@@ -1,28 +1,32 @@
-//! This node's place in the stream of a shard's events, whether they come from its own replica or from another node.
+//! This node's position in the stream of a shard's events, whether they come from its own replica or from another node.
+//!
+//! A *version* numbers the node's set of topics, and grows whenever that set changes (`Interest::version`). A *gap* is a range of log
+//! entries whose events may have been missed. A *barrier* is a `BARRIER` command: its reply names a log index, and is held back until
+//! the events up to that index are delivered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use base::{Feature, Format, NodeId, ShardId};
-use commands::Reply;
-use commands::messages::is_ordered;
+use base::{NodeId, ShardId};
+use engine::Reply;
 use keyspace::{ALL_CHANGED, Class, LOST, Notice, REPLICA_GONE};
 use shard::Response;
 
 use super::LastEvents;
-use super::standstill::Standstill;
-use crate::wire::{Feed, Heard, Topics};
-use crate::{Interest, Outputs, TurnConfig};
+use super::apply_stall::ApplyStall;
+use crate::interest::Interest;
+use crate::turn::{Outputs, TurnConfig};
+use crate::wire::{EventRef, Feed, Topics};
 
-/// A confirmed subscription is renewed after this many election timeouts; another one at every heartbeat.
+/// A confirmed subscription is renewed after this many election timeouts; an unconfirmed one at every heartbeat.
 const RENEWAL_ELECTIONS: u32 = 2;
-/// Caches are flushed whenever the shard has been silent for this many election timeouts.
+/// Client-side caches are flushed whenever the shard has been silent for this many election timeouts.
 const SILENCE_ELECTIONS: u32 = 3;
-/// The same for disconnecting subscribers. It outlasts a slow election.
+/// Subscribed clients are disconnected after this many election timeouts of silence, which outlasts a slow election.
 pub(super) const LOST_ELECTIONS: u32 = 6;
-/// How long the events of a gap are asked for.
+/// After finding a gap, the node asks for the missed events for this many election timeouts. Then it reports them as lost.
 const RESUME_ELECTIONS: u32 = 2;
-/// The topics whose subscribers are disconnected at a gap, each with the class of its [`LOST`].
+/// The topics whose clients are disconnected after a gap, each with the event class of the [`LOST`] event that signals the gap.
 const GAPLESS: [(Topics, Class); 2] = [
     (Topics::EVENTS, Class::Flushed),
     (Topics::MESSAGES, Class::Published),
@@ -31,68 +35,71 @@ const GAPLESS: [(Topics, Class); 2] = [
 /// Where the events come from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
-    /// The replica here, which may have lost touch with the log.
+    /// The local replica. `is_current` is false if it may be missing new entries, for example because it has no leader.
     Replica { is_current: bool },
-    /// A subscription.
+    /// A subscription at other nodes.
     Remote,
-    /// Format 1 has no subscriptions.
-    None,
 }
 
-/// Whether a position is one of the shard's present log. A shard that has regained its quorum may have a shorter one.
+/// Whether `Subscription::position` is known to be an index in the shard's current log. It may not be, because recovery from a lost
+/// quorum can shorten the log.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Trust {
-    /// No leader was heard since the start, a long silence or a quarantine.
+    /// No leader has been in contact since the subscription began, since a long silence, or since the local replica was quarantined.
     #[default]
     Doubtful,
     Confirmed,
-    /// The replica was removed or replaced while that was doubtful.
+    /// The local replica was removed or its state replaced while the position was `Doubtful`. This is reported as a gap.
     Broken,
 }
 
-/// See the module.
+/// The node's subscription to one shard: its topics, its position, and the gaps to report to clients.
 #[derive(Default)]
-pub(in crate::turn) struct Subscription {
+pub(super) struct Subscription {
     interest: Interest,
-    /// The version since which the topics have included changes.
+    /// The version since which the topics have included `Topics::CHANGES`.
     changes_since: u64,
-    /// The same for each of [`GAPLESS`].
+    /// For each topic of [`GAPLESS`], the version since which it is subscribed.
     since: [u64; 2],
-    /// Those of them that have a gap which is not reported yet.
+    /// The topics that have an unreported gap.
     lost: Topics,
     silent_since: Option<Duration>,
-    pub(super) standstill: Standstill,
+    pub(super) apply_stall: ApplyStall,
     trust: Trust,
     is_removed: bool,
-    /// The last barrier has shown that the shard is about to be removed, and has no further events.
+    /// The last barrier reply showed that a resize is about to remove the shard, so no further events will come.
     is_retired: bool,
-    /// Since when a gap after `position` is known. Later events are dropped meanwhile: they come again with the missing ones.
+    /// Since when a gap after `position` is known. While the node asks for the missing events, it drops later ones, which will be resent
+    /// too.
     gap_since: Option<Duration>,
-    /// The events of a new replica here count only once the subscription has reached this entry.
+    /// When a new local replica starts from a snapshot, the snapshot's index. The remote subscription continues until `position` reaches
+    /// it. Meanwhile the replica's own events wait in `after_bridge`.
     bridge: u64,
     after_bridge: Vec<(u64, Vec<Notice>)>,
-    /// The replies to barriers, each with the version and the entry that it waits for.
+    /// The held barrier replies, each with the version that the subscription must have reached, and the log index that `position` must
+    /// reach.
     barriers: Vec<(u64, u64, Response)>,
-    /// The last entry whose events were delivered or given up.
+    /// The last entry whose events were delivered or reported as lost.
     position: u64,
-    /// Every change after `position` will be delivered, or noticed as a gap.
+    /// Whether the remote subscription is known to include key changes, so that each change after `position` is delivered or noticed as
+    /// a gap.
     is_covered: bool,
     must_flush: bool,
-    /// The last version that a leader has confirmed, and that leader while it is in touch.
+    /// The last version that a leader has confirmed. `sender` is that leader, until its connection is lost or it falls silent.
     confirmed: u64,
     sender: Option<NodeId>,
-    /// The last sign of life or flush.
-    heard_at: Option<Duration>,
-    /// The nodes that were asked, and when; `None` if that is due at once.
+    /// When the source of events was last known to be working, or client-side caches were last flushed because it was silent.
+    alive_at: Option<Duration>,
+    /// The nodes that were last sent a `Feed::Subscribe`. `asked_at` is when, or `None` if it must be sent again at once.
     asked: Vec<NodeId>,
     asked_at: Option<Duration>,
-    /// Replies that wait for an entry to be applied, at most until that time.
+    /// Held replies, each with the log index that the local replica must apply first, and with a deadline.
     held: VecDeque<(u64, Duration, Response)>,
 }
 
 impl Subscription {
     #[inline]
-    pub(in crate::turn) fn follow(&mut self, mut interest: Interest, shard: ShardId) {
+    pub(super) fn follow(&mut self, mut interest: Interest, shard: ShardId) {
         if shard != ShardId(0) {
             interest.topics = interest.topics.without(Topics::MESSAGES);
         }
@@ -108,22 +115,23 @@ impl Subscription {
             }
             if !self.is_tracking() || !interest.topics.has(Topics::CHANGES) {
                 (self.changes_since, self.is_covered) = (interest.version, false);
-                self.heard_at = None;
+                self.alive_at = None;
             }
             self.asked_at = None;
         }
         self.interest = interest;
     }
 
-    pub(in crate::turn) fn greeted(&mut self) {
+    pub(super) fn connected(&mut self) {
         self.asked_at = None;
     }
 
-    pub(in crate::turn) fn lost(&mut self, node: NodeId) {
+    pub(super) fn lost(&mut self, node: NodeId) {
         self.must_flush |= self.sender.take_if(|sender| *sender == node).is_some();
     }
 
-    /// Whether replies wait for the events of their writes. Those to publishers wait for receipts instead.
+    /// Whether replies must wait until the events of their writes are delivered. Pub/Sub alone does not need that, because the reply to
+    /// `PUBLISH` already waits for the nodes to confirm delivery.
     pub(super) fn precedes_replies(&self) -> bool {
         !self.interest.topics.without(Topics::MESSAGES).is_empty()
     }
@@ -137,7 +145,7 @@ impl Subscription {
     }
 
     #[inline]
-    pub(in crate::turn) fn is_idle(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         !self.is_wanted()
             && self.asked.is_empty()
             && self.held.is_empty()
@@ -152,7 +160,7 @@ impl Subscription {
         }
     }
 
-    /// Takes a [`Feed::Events`]. Returns whether its events are to be delivered.
+    /// Handles a [`Feed::Events`]. Returns whether its events must be delivered.
     pub(super) fn receive(
         &mut self,
         from: NodeId,
@@ -161,7 +169,7 @@ impl Subscription {
         now: Duration,
         config: &TurnConfig,
     ) -> bool {
-        // A higher version is that of an earlier process.
+        // A version higher than the current one was meant for this node's process before a restart.
         if !self.is_wanted() || version > self.interest.version {
             return false;
         }
@@ -171,12 +179,12 @@ impl Subscription {
             false => has_changes && self.interest.has_caches,
         };
         if has_changes {
-            (self.is_covered, self.heard_at) = (true, Some(now));
+            (self.is_covered, self.alive_at) = (true, Some(now));
         }
         (self.confirmed, self.sender) = (self.confirmed.max(version), Some(from));
         let is_missed =
             |(after, (topic, _))| after > self.position && self.interest.topics.has(topic);
-        if self.may_resume(config) && after.into_iter().zip(GAPLESS).any(is_missed) {
+        if self.may_resume() && after.into_iter().zip(GAPLESS).any(is_missed) {
             self.asked_at.take_if(|_| self.gap_since.is_none());
             if now < *self.gap_since.get_or_insert(now) + RESUME_ELECTIONS * config.election {
                 self.must_flush = true;
@@ -184,7 +192,7 @@ impl Subscription {
             }
         }
         let is_new = index > self.position;
-        // A backlog does not have all changes.
+        // A gap is filled from the sender's backlog, which lacks some key changes, so client-side caches must be flushed.
         self.must_flush |= self.gap_since.take_if(|_| is_new).is_some();
         for ((since, after), (topic, _)) in self.since.into_iter().zip(after).zip(GAPLESS) {
             let has_gap = after > self.position || is_new && version < since;
@@ -195,13 +203,11 @@ impl Subscription {
         is_new
     }
 
-    fn may_resume(&self, config: &TurnConfig) -> bool {
-        self.position > 0
-            && self.trust == Trust::Confirmed
-            && config.format.has(Feature::ResumedEvents)
+    fn may_resume(&self) -> bool {
+        self.position > 0 && self.trust == Trust::Confirmed
     }
 
-    /// Whether the subscription goes on although there is a replica here.
+    /// Whether the remote subscription continues although there is a local replica.
     pub(super) fn is_bridging(&self) -> bool {
         self.position < self.bridge && self.is_wanted()
     }
@@ -221,10 +227,10 @@ impl Subscription {
         }
     }
 
-    /// The replica here has no events for the entries up to that one.
-    pub(super) fn skip(&mut self, index: u64, last: LastEvents, config: &TurnConfig) {
-        if index > self.position && !self.asked.is_empty() && self.may_resume(config) {
-            // The answer to a renewal moves the position.
+    /// Notes that the local replica has no events for the entries up to `index`.
+    pub(super) fn skip(&mut self, index: u64, last: LastEvents) {
+        if index > self.position && !self.asked.is_empty() && self.may_resume() {
+            // Keep the remote subscription until it reaches `index`. Renew it now, because the leader's answer advances `position`.
             (self.bridge, self.asked_at) = (index, None);
             return;
         }
@@ -246,7 +252,8 @@ impl Subscription {
         config: &TurnConfig,
         out: &mut Outputs,
     ) {
-        // The last events of a removed shard may never arrive, unless they have passed a barrier.
+        // When the shard is removed, its last events may never arrive. That is a gap, unless a barrier has shown that all of them were
+        // delivered (`is_retired`).
         let is_over = match (
             std::mem::replace(&mut self.is_removed, is_removed),
             is_removed,
@@ -263,21 +270,18 @@ impl Subscription {
             }
         }
         let lost = std::mem::take(&mut self.lost);
-        if config.format.lacks(Feature::OrderedMessages) {
-            return;
-        }
         if is_over || is_removed && self.is_retired {
             (self.position, self.bridge, self.gap_since, self.is_retired) = (0, 0, None, false);
         }
         for (topic, class) in GAPLESS {
             if self.interest.topics.has(topic) && (is_over || lost.has(topic)) {
-                out.events.insert(0, Heard::signal(class, LOST));
+                out.events.insert(0, EventRef::signal(class, LOST));
             }
         }
     }
 
-    /// Takes the replies to barriers out of `responses`, and adds those that are passed. The topics of version `subscribed` arrive here.
-    /// Returns whether a new one waits.
+    /// Takes the barrier replies that must wait out of `responses`, and adds the held ones whose index `position` has reached.
+    /// `subscribed` is the newest version for which the shard delivers events. Returns whether a reply was newly held.
     pub(super) fn pass_barriers(&mut self, subscribed: u64, responses: &mut Vec<Response>) -> bool {
         let index_of = |response: &Response| match response.outcome.as_deref() {
             Ok([Reply::Integer(index)]) if response.commands.is_barrier() => {
@@ -293,7 +297,7 @@ impl Subscription {
         });
         (self.barriers).extend(waiting.filter_map(|it| Some((version, index_of(&it)?, it))));
         let has_new = self.barriers.len() > before;
-        // The answer to a renewal moves the position.
+        // Renew the subscription now, because the leader's answer advances `position`.
         self.asked_at.take_if(|_| has_new);
         let passed = self.barriers.extract_if(.., |it| is_passed(it.0, it.1));
         responses.extend(passed.map(|(.., response)| response));
@@ -304,15 +308,7 @@ impl Subscription {
     }
 
     /// Removes the events of the replica here that a subscription has already delivered.
-    pub(super) fn filter_local(
-        &mut self,
-        notices: &mut Vec<(u64, Vec<Notice>)>,
-        applied: u64,
-        format: Format,
-    ) {
-        if format.lacks(Feature::RemoteEvents) {
-            return;
-        }
+    pub(super) fn filter_local(&mut self, notices: &mut Vec<(u64, Vec<Notice>)>, applied: u64) {
         if self.is_bridging() {
             return self.after_bridge.append(notices);
         }
@@ -323,9 +319,10 @@ impl Subscription {
                 self.change_trust(Trust::Doubtful, Trust::Broken);
             }
             if is_gone || *index <= self.position {
-                // A stale read may have seen the old value after its invalidation.
+                // The remote subscription has already invalidated these keys, but a stale read of the lagging local replica may have
+                // cached the old values again since.
                 self.must_flush = true;
-                notices.retain(|notice| notice.class == Class::Published && !is_ordered(notice));
+                notices.clear();
             }
             self.position = self.position.max(*index);
             !notices.is_empty()
@@ -333,7 +330,7 @@ impl Subscription {
         self.position = self.position.max(applied);
     }
 
-    /// Subscribes, renews or unsubscribes, and flushes caches if that is due.
+    /// Subscribes, renews or unsubscribes at `replicas`, and flushes client-side caches if they may have missed a key change.
     pub(super) fn maintain(
         &mut self,
         source: Source,
@@ -347,14 +344,15 @@ impl Subscription {
             (self.is_covered, self.sender, self.gap_since) = (false, None, None);
         }
         self.ask(if subscribes { replicas } else { &[] }, now, config, out);
-        let heard_at = self.heard_at.get_or_insert(now);
+        let alive_at = self.alive_at.get_or_insert(now);
         if source == (Source::Replica { is_current: true }) {
-            *heard_at = now;
-        } else if now >= *heard_at + SILENCE_ELECTIONS * config.election {
-            (*heard_at, self.sender, self.must_flush) = (now, None, true);
+            *alive_at = now;
+        } else if now >= *alive_at + SILENCE_ELECTIONS * config.election {
+            (*alive_at, self.sender, self.must_flush) = (now, None, true);
         }
         if std::mem::take(&mut self.must_flush) && self.is_tracking() {
-            out.events.push(Heard::signal(Class::Flushed, ALL_CHANGED));
+            out.events
+                .push(EventRef::signal(Class::Flushed, ALL_CHANGED));
         }
     }
 

@@ -5,10 +5,11 @@ use shard::{Commands, Request, Shard};
 
 use super::SMALL_BYTES;
 
-/// Writes whose replies are predicted to take more than this are a burst. Entries in flight would all be applied before any is sent.
+/// Writes whose replies are predicted to exceed this size are a burst, which only one shard of a node may have in flight. Otherwise many
+/// such entries could be applied, and their replies held in memory, before any reply is sent.
 const LARGE_REPLY_BYTES: usize = 4 << 20;
 
-/// A limit of a node, and its use.
+/// One limit on a node's data, as a soft and a hard threshold, and the bytes that count against it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bound {
     pub(super) used: usize,
@@ -18,26 +19,26 @@ pub(super) struct Bound {
     pub(super) spare: usize,
     /// Whether keys are evicted at the soft limit.
     pub(super) evicts: bool,
-    /// The part of the excess that other shards are to evict.
+    /// The part of the *excess*, by which `used` exceeds `soft`, that other shards are to evict.
     pub(super) of_others: usize,
 }
 
-/// The writes of an entry, and those that compete with them.
+/// The memory that the writes of one entry may need, and how many shards and leaders compete for it.
 pub(super) struct Demand {
-    /// Their size, with the entries in flight.
+    /// The size of the writes plus that of the entries in flight.
     pub(super) logged: usize,
     pub(super) predicted: usize,
     pub(super) has_large_replies: bool,
     pub(super) shards: usize,
-    /// Leaders on other nodes hand out the same free memory at the same time.
+    /// How many nodes may be leading shards. Each of them grants budgets from the same free memory without knowing of the others.
     pub(super) leaders: usize,
-    /// The free memory is divided by this.
+    /// The number of shares into which the free memory is divided.
     sharers: usize,
     policy: Policy,
 }
 
 impl Demand {
-    /// Without a prediction of their growth.
+    /// Measures `writes`, without a prediction of their growth.
     #[inline]
     pub(super) fn new(
         shard: &Shard,
@@ -60,17 +61,18 @@ impl Demand {
         }
     }
 
-    /// What they may add without a prediction: small keys take several times their bytes in the log.
+    /// The growth to allow without a prediction: small keys take several times their size in the log.
     pub(super) fn plain_bytes(&self) -> usize {
         4 * self.logged
     }
 
-    /// The same with the prediction.
+    /// The growth to allow, including the prediction.
     pub(super) fn growth_bytes(&self) -> usize {
         self.predicted.saturating_add(self.plain_bytes())
     }
 
-    /// The sizes at which replicas refuse and evict, for a shard that has `size` now.
+    /// For a shard whose data takes `size` now, returns the size at which its replicas refuse writes, and the size at which they evict
+    /// keys on their own.
     #[inline]
     pub(super) fn ceilings(&self, size: usize, bound: &Bound) -> (usize, usize) {
         let Bound {
@@ -86,14 +88,17 @@ impl Demand {
         if !bound.evicts {
             return (ceiling(soft.min(hard)), usize::MAX);
         }
-        // Replicas evict at random, so they wait until the leader's better choice is clearly late.
+        // Replicas evict random keys, while the leader picks the coldest. So replicas begin only well above the soft limit, when the
+        // leader's eviction is clearly late.
         let delay = SMALL_BYTES + soft / 32 + 2 * self.logged + self.predicted.min(soft / 16);
         let late = soft.saturating_add(delay);
-        // Nor do they evict for a larger shard, as long as the process has the memory to wait for that one.
+        // Replicas also do not evict the part of the excess that belongs to other shards, unless usage is already halfway to the hard
+        // limit.
         let evict_above = late
             .saturating_add(bound.of_others)
             .min(soft.midpoint(hard));
-        // A shard without keys to evict relies on the other shards.
+        // With several shards, a shard that has no keys to evict still accepts writes, because the other shards evict for it. Under a
+        // volatile policy no shard may have such keys, so writes are refused at `late`.
         let refuse = match self.shards > 1 {
             true if self.policy.is_volatile() => ceiling(late),
             true => usize::MAX,

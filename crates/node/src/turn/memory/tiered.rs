@@ -1,40 +1,44 @@
 //! The limits of a shard that has a replica with [tiering](crate::memory::tiers), and backpressure for its spilling.
 //!
-//! Each member's node has its own bounds: on all its data, and with tiering also on the pinned data. The leader evicts for the
-//! largest excess, and the tightest bound of each kind goes into the budget. So it does not matter who leads.
+//! Each replica's node has its own bounds: one on all its data and, with tiering, one on its *pinned* data, which cannot spill to disk.
+//! The leader evicts for the node with the largest excess, and puts the tightest bound of each kind into the entry's budget. So it does
+//! not matter which node leads.
 //!
-//! Budgets bound the values that can spill but have not only within the entries in flight. Between entries, a leader's writes wait for its own spilling. A follower
-//! stops applying, and then stops taking entries, so a lagging majority stops commits and thereby the leader. A leader whose disk is
-//! full cannot wait, because deletes must get through. It refuses the changes of cold values that would not fit into its memory.
+//! A budget limits only what the entries in flight add to memory. Backpressure keeps values from piling up faster than they spill:
+//! - A leader delays new writes until its own node has spilled enough.
+//! - A follower stops applying entries, and later stops accepting them. If a majority does that, nothing commits, which stops the
+//!   leader.
+//! - A leader whose disk is full cannot wait for spilling, because deletes must get through. Instead it refuses the writes that would
+//!   load more cold values than fit into its memory.
 
 use std::time::Duration;
 
 use base::{Feature, NodeId, ShardId};
+use cluster_map::{Role, TierDisk};
 use keyspace::{Budget, Measure, Policy, ShardState, TierBudget};
-use meta::{Role, TierDisk};
 use shard::Shard;
 
 use super::SMALL_BYTES;
 use super::ceilings::{Bound, Demand};
-use crate::TurnConfig;
 use crate::memory::shares::of_others;
 use crate::memory::tiers::{Sizes, gap_bytes, stored_limit_bytes};
 use crate::memory::{Capacity, Limits, NodeMemory};
+use crate::turn::TurnConfig;
 
-/// A leader has heard of a full disk after this long.
+/// The time within which a leader learns of a full disk.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// The entries in flight may always change values of this size.
+/// However little memory is free, the entries in flight may change cold values of this total size.
 const LEAST_REWRITE_BYTES: usize = 8 << 20;
 
 /// The nodes of the shard, as of the last tick.
 pub(super) struct Tiered {
     shard: ShardId,
-    /// This node, and then the members that have ever reported.
+    /// This node first, then the nodes of the other replicas, if they have ever reported their sizes.
     hosts: Vec<Host>,
     /// Whether values cannot spill here, or on so many voters that the others are no majority.
     is_disk_full: bool,
-    /// For how long they could not spill here, and since when.
+    /// Set while this node's disk is too full for spilling: for how long it has been full, and since when.
     full: Option<(Duration, Duration)>,
 }
 
@@ -42,29 +46,31 @@ struct Host {
     node: NodeId,
     capacity: Option<Capacity>,
     disk: Option<TierDisk>,
-    /// Whether spilling can lower its resident memory.
+    /// Whether spilling can lower the node's resident memory.
     can_spill: bool,
 }
 
-/// What the nodes of the shard have left.
-pub(super) struct Room {
+/// The free memory and disk space of the shard's nodes.
+pub(super) struct FreeSpace {
     /// The tightest bound on all data, and whether it is a disk limit.
     data: Option<(Bound, bool)>,
     pinned: Option<Bound>,
-    /// What this shard must evict.
+    /// The amount that this shard must evict.
     pub(super) excess: (usize, Measure),
-    /// The least memory below a hard limit.
+    /// The smallest distance of a node to its hard limit.
     free_bytes: usize,
-    /// The least memory below a limit on resident memory, and the same for the nodes that cannot spill.
+    /// How far resident memory may still grow: the minimum over all nodes, and the minimum over the nodes that cannot spill.
     spare_bytes: (usize, usize),
-    /// The least of [`Limits::open_bytes`].
+    /// The resident memory that a request may take for unpredictable needs, such as replies: the minimum of [`Limits::open_bytes`] over all
+    /// nodes.
     open_bytes: usize,
-    /// The least memory for changed values that cannot spill, and the least of memory and disk space together.
+    /// The space for cold values that writes load and change, on the node with the least: its free memory, and its free memory plus free
+    /// disk.
     rewrite_bytes: (usize, usize),
-    /// The least memory that a node with tiering spills down to.
+    /// The size in memory that a node spills its data down to: the lowest among the nodes with tiering.
     target_bytes: usize,
     string_bytes: usize,
-    /// Whether moves, transactions and scripts must stop for a disk.
+    /// Whether slot migrations, transactions and scripts must stop for lack of disk space.
     is_disk_exhausted: bool,
     is_disk_full: bool,
 }
@@ -96,7 +102,7 @@ impl Tiered {
             let has_hot = held.memory > held.bytes(Measure::Pinned) + SMALL_BYTES;
             Host {
                 node,
-                capacity: memory.capacity([node].into_iter(), config.format),
+                capacity: memory.capacity([node].into_iter()),
                 disk,
                 can_spill: has_hot && disk.is_some_and(|it| !it.is_full),
             }
@@ -117,10 +123,15 @@ impl Tiered {
         })
     }
 
-    /// `retained` is the memory that snapshots hold here. The other nodes are taken to hold as much.
-    pub(super) fn room(&self, memory: &NodeMemory, state: &ShardState, retained: usize) -> Room {
+    /// Computes the free space. `retained` is the memory that snapshots hold here; the other nodes are assumed to hold as much.
+    pub(super) fn space(
+        &self,
+        memory: &NodeMemory,
+        state: &ShardState,
+        retained: usize,
+    ) -> FreeSpace {
         let (eviction, own, tiers) = (state.eviction(), Sizes::of(state), memory.tiers());
-        let mut room = Room {
+        let mut space = FreeSpace {
             data: None,
             pinned: None,
             excess: (0, Measure::Whole),
@@ -133,7 +144,8 @@ impl Tiered {
             is_disk_exhausted: self.is_disk_full,
             is_disk_full: self.is_disk_full,
         };
-        // A move holds its batch twice. That must stop the move before it fills a node, but is no reason to evict.
+        // A slot migration holds each batch twice. Count that against the hard limits, so that the migration stops before it fills a
+        // node, but not against the soft limits, so that it causes no eviction.
         let staged = 2 * (state.staging.bytes() - state.staging.memory_bytes());
         for host in &self.hosts {
             let Some(limits) = Limits::new(eviction.limit_bytes, host.capacity) else {
@@ -166,8 +178,8 @@ impl Tiered {
                     let others = others().map(|it| it.evictable_bytes(measure)).collect();
                     bound.of_others = of_others(others, own.evictable_bytes(measure), used - soft);
                     let share = used - soft - bound.of_others;
-                    if share > room.excess.0 {
-                        room.excess = (share, measure);
+                    if share > space.excess.0 {
+                        space.excess = (share, measure);
                     }
                 }
                 bound
@@ -178,41 +190,41 @@ impl Tiered {
             );
             let mut in_memory = held.bytes(Measure::Whole) + retained + staged;
             let data = if let Some(disk) = host.disk {
-                room.target_bytes = room.target_bytes.min(soft - 2 * gap_bytes(soft));
+                space.target_bytes = space.target_bytes.min(soft - 2 * gap_bytes(soft));
                 let memory = hard.saturating_sub(held.memory);
                 let free = disk.limit_bytes.saturating_sub(disk.used_bytes) as usize;
-                let least = room.rewrite_bytes;
-                room.rewrite_bytes = (
+                let least = space.rewrite_bytes;
+                space.rewrite_bytes = (
                     least.0.min(memory),
                     least.1.min(memory.saturating_add(free)),
                 );
                 let pinned = bound(Measure::Pinned, soft, hard, !limits.is_guard);
-                room.pinned = room.pinned.into_iter().chain([pinned]).min_by_key(left);
+                space.pinned = space.pinned.into_iter().chain([pinned]).min_by_key(left);
                 in_memory = in_memory.min((pinned.used + retained).max(soft - gap_bytes(soft)));
                 let soft = stored_limit_bytes(soft, disk.limit_bytes);
                 let hard = soft.saturating_add(disk.limit_bytes as usize / 6);
                 let most = match staged {
                     0 => hard,
-                    // Spills fail an eighth of the limit above `soft`.
+                    // Spilling fails at `soft` plus 1/8 of the disk limit, so a migration stops halfway there.
                     _ => soft.saturating_add(disk.limit_bytes as usize / 16),
                 };
-                room.is_disk_exhausted |= held.bytes(Measure::Stored) + staged > most;
+                space.is_disk_exhausted |= held.bytes(Measure::Stored) + staged > most;
                 (bound(Measure::Stored, soft, hard, true), true)
             } else {
                 (bound(Measure::Whole, soft, hard, !limits.is_guard), false)
             };
-            room.data = room
+            space.data = space
                 .data
                 .into_iter()
                 .chain([data])
                 .min_by_key(|it| left(&it.0));
-            room.free_bytes = (room.free_bytes).min(limits.hard_bytes.saturating_sub(in_memory));
-            let (least, firm) = room.spare_bytes;
-            room.spare_bytes = (least.min(limits.spare_bytes), firm.min(spare));
-            room.open_bytes = room.open_bytes.min(limits.open_bytes());
-            room.string_bytes = room.string_bytes.min(limits.string_bytes);
+            space.free_bytes = (space.free_bytes).min(limits.hard_bytes.saturating_sub(in_memory));
+            let (least, firm) = space.spare_bytes;
+            space.spare_bytes = (least.min(limits.spare_bytes), firm.min(spare));
+            space.open_bytes = space.open_bytes.min(limits.open_bytes());
+            space.string_bytes = space.string_bytes.min(limits.string_bytes);
         }
-        room
+        space
     }
 
     /// The limits of this node.
@@ -220,8 +232,8 @@ impl Tiered {
         Limits::new(state.eviction().limit_bytes, self.hosts[0].capacity)
     }
 
-    /// The memory for changed cold values, if they could not spill again here.
-    pub(super) fn thaw_room(&self, state: &ShardState, held: usize) -> Option<usize> {
+    /// The memory that is free for loading cold values in order to change them. `None`, for no limit, unless this node's disk is full.
+    pub(super) fn thaw_space(&self, state: &ShardState, held: usize) -> Option<usize> {
         let free = || (self.limits_here(state)).map_or(usize::MAX, |it| it.free_bytes(held));
         self.full.map(|_| free())
     }
@@ -235,16 +247,18 @@ impl Tiered {
         stage: Stage,
     ) -> bool {
         let here = &self.hosts[0];
-        // The spill target follows the same setting, which this replica may not have applied yet.
+        // Use the node's `maxmemory`, as the spiller does. The value in `state` may be older, if this replica has not applied a change
+        // yet.
         let limits = here
             .disk
             .and(Limits::new(memory.maxmemory(), here.capacity));
         let Some(limits) = limits else { return false };
         let gap = gap_bytes(limits.soft_bytes);
         let mark = match (stage, self.full) {
-            // Growth is refused, and deletes must get through.
+            // A leader with a full disk does not wait: it refuses writes that add data anyway, and deletes must get through.
             (Stage::Propose | Stage::Lead, Some(_)) => return false,
-            // Only a minority gets as far. It stays behind, as it does with a full log.
+            // By now the leader knows of this full disk, and would refuse growth if a majority were full. So this follower is in a
+            // minority. It applies entries up to its hard limit and then falls behind, as it does when its log is full.
             (Stage::Follow, Some((time, _))) if time >= REPORT_DELAY => limits.hard_bytes,
             (Stage::Propose | Stage::Follow, _) => limits.soft_bytes - gap,
             (Stage::Lead, None) => limits.soft_bytes,
@@ -253,7 +267,7 @@ impl Tiered {
     }
 }
 
-/// Where writes can wait for spilling.
+/// The points at which a write can be held back until values have spilled.
 #[derive(Clone, Copy)]
 pub(super) enum Stage {
     Propose,
@@ -268,8 +282,9 @@ fn left(bound: &Bound) -> i128 {
     (bound.soft as i128 - bound.used as i128).min(bound.spare as i128)
 }
 
-impl Room {
-    /// The budget, and whether the writes are a burst.
+impl FreeSpace {
+    /// The budget for an entry, and whether its writes are a *burst*: predicted to exceed the shard's share of the free space, or to have
+    /// large replies. Only one shard of a node at a time may have a burst in flight.
     pub(super) fn budget(&self, state: &ShardState, demand: &Demand) -> (Budget, bool) {
         let (size, spillable_bytes) = (state.data_bytes(), state.tier_sizes().spillable);
         let ceilings = |size, bound: Option<Bound>| {
@@ -277,12 +292,13 @@ impl Room {
         };
         let data = self.data.map(|it| it.0);
         let (refuse_bytes, evict_bytes) = match self.is_disk_full {
-            // Evicting cold keys for hot ones would only fill the memory.
+            // Refuse growth and do not evict: deleting values on disk to admit new ones, which cannot spill, would only fill the memory.
             true => (0, usize::MAX),
             false => ceilings(size, data),
         };
         let pinned = ceilings(size - spillable_bytes, self.pinned);
-        // Plain writes have waited for the resident memory of a node that spills, and are not refused for it.
+        // On a node that can spill, writes have already waited for resident memory to fall. So only the nodes that cannot spill (`firm`)
+        // may reduce the headroom below the ordinary growth of the writes (`plain_bytes`).
         let (least, firm) = self.spare_bytes;
         let resident = self.open_bytes.max(demand.growth_bytes()).min(least);
         let spare = resident.max(demand.plain_bytes()).min(firm);
@@ -290,7 +306,9 @@ impl Room {
             true => 0,
             false => (self.free_bytes / demand.leaders).min(spare),
         };
-        // The command that passes the ceiling still runs. Reports on disks are too old for entries that follow each other.
+        // Grant only half of the space for changing cold values, because the command that crosses the ceiling still runs. The ceiling for
+        // the entries in flight counts free memory only, because reports of free disk space are too old to reflect entries in quick
+        // succession.
         let (in_flight, at_once) = self.rewrite_bytes;
         let in_flight = (in_flight / 2 / demand.shards).max(LEAST_REWRITE_BYTES);
         let budget = Budget {
@@ -319,8 +337,8 @@ impl Room {
         )
     }
 
-    /// Whether the writes would get a larger budget later, and may need it. `is_held` says whether entries in flight or snapshots
-    /// take memory, and `has_shrunk` whether some was just freed.
+    /// Whether the writes should wait, because they may exceed the current budget and a later one would be larger. `is_held` says
+    /// whether entries in flight or snapshots hold memory, and `has_shrunk` whether memory was just freed.
     pub(super) fn will_grow(&self, demand: &Demand, is_held: bool, has_shrunk: bool) -> bool {
         let growth = demand.growth_bytes();
         let (least, firm) = self.spare_bytes;

@@ -1,27 +1,29 @@
 //! Asks the leader for the outcome of forwarded writes whose replies may be lost (format 4). See ADR 18.
 //!
-//! A node with a replica needs only the index by which the outcome is final. Any other node gets the replies.
+//! A node with a replica needs only the log index by which the outcome is final, and finds the outcome in its own log. A node without a
+//! replica gets the replies in the answer.
 
 use std::time::Duration;
 
-use base::{Feature, NodeId, varint};
-use commands::ScriptEvent;
-use commands::cross::Halt;
+use base::{NodeId, varint};
+use engine::ScriptEvent;
+use engine::cross::Halt;
 use shard::{Origin, Refusal, Response};
 
 use super::Routes;
+use crate::turn::outcomes::Outcomes;
 use crate::wire::{Inquiry, Outbox, outcome};
 
 /// The state of the inquiries about one write.
 #[derive(Debug)]
 pub(super) struct Asking {
-    /// The term and index that the log had reached when it was sent.
+    /// The term and index that the log had reached when the write was sent.
     after: (u64, u64),
     /// The earliest time of the next question.
     next: Duration,
     /// The number of questions so far.
     count: u32,
-    /// See [`Inquiry::Final`]; the maximum until then.
+    /// The write is in the log up to this index, or never will be. `u64::MAX` until a leader has answered with [`Inquiry::Final`].
     pub(super) final_at: u64,
 }
 
@@ -33,21 +35,16 @@ impl Asking {
 }
 
 impl Routes {
-    /// The term and commit index that a replica has reported, if inquiries are possible.
+    /// The term and commit index that a replica has reported.
     pub(super) fn position(&self) -> Option<(u64, u64)> {
         self.reported
-            .filter(|_| self.format.has(Feature::Inquiries))
     }
 
-    /// For a write that is sent now.
+    /// The initial inquiry state of a write that is sent now.
     pub(super) fn asking(&self, now: Duration) -> Asking {
         Asking {
             after: self.reported.unwrap_or_default(),
-            next: if self.format.has(Feature::Inquiries) {
-                now
-            } else {
-                Duration::MAX
-            },
+            next: now,
             count: 0,
             final_at: u64::MAX,
         }
@@ -55,12 +52,10 @@ impl Routes {
 
     /// Whether [`Routes::inquire`] is due.
     pub(in crate::turn) fn may_inquire(&mut self) -> bool {
-        std::mem::take(&mut self.is_inquiry_due)
-            && !self.outstanding.is_empty()
-            && self.format.has(Feature::Inquiries)
+        std::mem::take(&mut self.is_inquiry_due) && !self.outstanding.is_empty()
     }
 
-    /// A shard that a resize adds again knows nothing of the one that it has removed.
+    /// Ends all inquiries: a shard that a resize adds again knows nothing of the removed shard's writes.
     pub(super) fn stop_inquiries(&mut self) {
         for write in self.outstanding.values_mut() {
             write.asking.next = Duration::MAX;
@@ -72,7 +67,7 @@ impl Routes {
         &mut self,
         now: Duration,
         leader: Option<NodeId>,
-        own: &mut Vec<(Origin, Inquiry)>,
+        own: &mut Outcomes,
         outbox: &mut Outbox,
     ) {
         let answering = self
@@ -94,7 +89,7 @@ impl Routes {
             else {
                 continue;
             };
-            // Each answer can be a copy of large replies.
+            // Back off, because each answer can be another copy of large replies.
             write.asking.count += 1;
             write.asking.next = now + self.heartbeat * (write.asking.count / 4).clamp(1, 4);
             let (after_term, after_index) = write.asking.after;
@@ -110,14 +105,14 @@ impl Routes {
                 &self.placed
             } {
                 match node == self.node {
-                    true => own.push((Origin { node, id }, question.clone())),
+                    true => own.ask(Origin { node, id }, question.clone()),
                     false => outbox.put_inquiry(node, self.shard, id, &question),
                 }
             }
         }
     }
 
-    /// Takes a leader's answer.
+    /// Handles the answer to an inquiry.
     pub(in crate::turn) fn take_answer(
         &mut self,
         id: u64,
@@ -137,7 +132,8 @@ impl Routes {
             return;
         };
         if write.outlasts_outage() {
-            // The outage is over. The replica here, or another one, gets the usual time to catch up.
+            // A leader has answered, so the outage is over. Restart the timeout, so that a replica that knows the outcome has time to
+            // catch up.
             write.sent = now;
         }
         write.asking.final_at = write.asking.final_at.min(index);
@@ -147,7 +143,7 @@ impl Routes {
         let replies = match outcome::decode(outcome) {
             _ if !write.is_kept() => return write.asking.next = Duration::MAX,
             Ok(Ok(mut replies)) if write.is_ended_by(&replies) => {
-                // The reads after the last write have not run.
+                // The replies end at the request's last write. Mark the reads after it as not run, so that they are sent again.
                 replies.resize(commands.len(), Halt::Again.reply());
                 if let Some(observer) = &commands.caller().scripts
                     && commands.caller().tracks
@@ -158,7 +154,7 @@ impl Routes {
                 Some(replies)
             }
             Ok(Ok(_) | Err(Refusal::NotLeader { .. })) => None,
-            // Another replica may know it, and the reply of the former leader may still come.
+            // Another replica may know the outcome, and the former leader's reply may still arrive.
             _ => return,
         };
         if let Some(write) = self.outstanding.remove(&id) {

@@ -1,21 +1,25 @@
-//! What the log here tells of writes that were forwarded.
+//! Determines the outcome of forwarded writes from the local replica's log.
 //!
-//! A write is sent with the term in which its leader is thought to lead, and in a later one nobody takes it
-//! ([`FromPeer::Forward`](crate::FromPeer::Forward)). So once an entry of a later term is applied here, it was in one
-//! before, whose replies are then its answer, or never will be in any. Before that its answer is the leader's to give: the
-//! leader may have the entry committed and not yet applied, and be reading.
+//! A forwarded write carries `last_term`, the presumed term of its leader, and no leader accepts it in a later term
+//! ([`FromPeer::Forward`](crate::FromPeer::Forward)). So once the local replica applies an entry of a later term, there are two cases.
+//! If the write was in an earlier entry, the replies that the replica computed become its response. Otherwise it will never be
+//! committed.
+//!
+//! Before that point, the locally computed replies must not be used. The leader may have committed the entry without applying it yet,
+//! and so still serve reads that do not show the write.
 
 use std::time::Duration;
 
-use commands::blocking::found_nothing;
-use commands::pops::stored_pops;
-use commands::{Reply, ScriptEvent};
+use engine::blocking::found_nothing;
+use engine::pops::stored_pops;
+use engine::{Reply, ScriptEvent};
 use shard::{Commands, Effects, Response, Shard};
 
 use super::{Outstanding, Routes, answered};
 
 impl Routes {
-    /// [Finds the pops](Commands::find_pops) among the forwarded writes.
+    /// [Marks the forwarded writes that may pop an element](Commands::find_pops). They wait longer for their outcome, so that the
+    /// element is not lost.
     pub(in crate::turn) fn find_pops(&mut self, state: &keyspace::ShardState) {
         let stored = |name: &[u8]| stored_pops(state, name).or_else(|| self.scripts.pops(name));
         for write in self.outstanding.values_mut().filter(|it| it.may_write) {
@@ -23,30 +27,33 @@ impl Routes {
         }
     }
 
-    /// The replica here begins to apply a write. Returns its commands if it is outstanding, and the log here may tell of it.
+    /// Notes that the local replica begins to apply the write that this node forwarded as `id`. Returns its commands if this node needs
+    /// something from that apply: the replies, or events that are marked with the client's id.
     pub(in crate::turn) fn commands_of(&self, id: u64) -> Option<&Commands> {
         let outstanding = self.outstanding.get(&id);
-        let told = outstanding.filter(|outstanding| outstanding.is_told_by_log());
-        told.inspect(|outstanding| outstanding.is_begun_here.set(true))
+        let decided_here = outstanding.filter(|outstanding| outstanding.is_decided_by_log());
+        decided_here
+            .inspect(|outstanding| outstanding.is_begun_here.set(true))
             .map(|outstanding| &outstanding.waiting.request.commands)
             .or_else(|| self.unapplied.get(&id))
     }
 
-    /// The replica here is in a long apply. Writes whose outcome its log will show do not time out meanwhile.
+    /// Called while the local replica is slow to apply entries. Restarts the timeouts of the writes whose outcome its log will show.
     pub(in crate::turn) fn wait_for_apply(&mut self, now: Duration) {
         for outstanding in self.outstanding.values_mut() {
-            if outstanding.is_told_by_log() {
+            if outstanding.is_decided_by_log() {
                 outstanding.sent = now;
             }
         }
     }
 
-    /// Another replica is here. Its terms are lower if a resize has removed the shard and added it again.
+    /// Resets the applied term and index for a new local replica. Its terms can be lower than the old one's, if a resize has removed the
+    /// shard and added it again.
     pub(in crate::turn) fn begin_log(&mut self) {
-        (self.applied_term, self.applied) = (0, 0);
+        (self.applied_term, self.applied, self.followed) = (0, 0, None);
     }
 
-    /// The replica here has applied entries.
+    /// Records the replies of forwarded writes that the local replica has just applied.
     pub(in crate::turn) fn learn(&mut self, shard: &Shard, effects: &mut Effects) {
         for (id, replies, trace) in effects.learnt.drain(..) {
             self.unapplied.remove(&id);
@@ -68,12 +75,12 @@ impl Routes {
         }
     }
 
-    /// Ends the writes that cannot be in any later entry than those that are applied here.
+    /// Answers or resends the forwarded writes whose outcome is now certain, because no entry after the applied ones can contain them.
     pub(super) fn conclude_from_log(&mut self, responses: &mut Vec<Response>) {
         let (term, index) = (self.applied_term, self.applied);
         let is_decided = |_: &u64, it: &mut Outstanding| {
             it.is_void(term)
-                || it.is_told_by_log()
+                || it.is_decided_by_log()
                     && (it.asking.final_at <= index
                         || it.asking.final_at < u64::MAX && it.learnt.is_some())
         };
@@ -83,7 +90,7 @@ impl Routes {
         }
     }
 
-    /// The leader has sent the trace of a request's scripts.
+    /// Handles the leader's report of the commands that a request's scripts called.
     pub(in crate::turn) fn take_trace(&mut self, id: u64, trace: &[u8]) {
         if let Some(outstanding) = self.outstanding.get_mut(&id) {
             outstanding.trace = None;
@@ -91,7 +98,7 @@ impl Routes {
         }
     }
 
-    /// Answers a write. Without replies it has had no effect, and is sent again.
+    /// Answers a write with `replies`. `None` means that the write had no effect, and it is sent again.
     pub(super) fn conclude(
         &mut self,
         write: Outstanding,
@@ -99,7 +106,7 @@ impl Routes {
         responses: &mut Vec<Response>,
     ) {
         let Some(replies) = replies else {
-            return self.ask_anew(write.waiting);
+            return self.resend(write.waiting);
         };
         write.report_own_trace();
         self.bytes -= write.waiting.request.commands.size_bytes();
@@ -112,7 +119,8 @@ impl Outstanding {
         self.trace = self.trace.take().and(Some(trace));
     }
 
-    /// No report of the leader will come.
+    /// Tells the client's connection which commands the request's scripts called, as learnt from the local log or an inquiry, because the
+    /// leader's report will not arrive.
     pub(super) fn report_own_trace(&self) {
         if let Some(trace) = self.trace.as_ref().filter(|it| !it.is_empty()) {
             self.report(trace);
@@ -125,34 +133,34 @@ impl Outstanding {
         }
     }
 
-    /// Whether the log here or a leader will show what became of its writes.
+    /// Whether the local log or an inquiry can show the outcome of the write.
     pub(super) fn can_be_learnt(&self) -> bool {
         self.may_write && self.last_term.is_some()
     }
 
-    /// Whether it is worth waiting for a majority that is slow to return.
+    /// Whether the write keeps waiting through an outage of the majority.
     pub(super) fn outlasts_outage(&self) -> bool {
         self.can_be_learnt()
             && self.asking.is_open()
             && self.waiting.request.commands.outlast_outage()
     }
 
-    /// Whether the replicas keep its replies.
+    /// Whether the replicas keep the write's replies for inquiries.
     pub(super) fn is_kept(&self) -> bool {
         self.waiting.request.commands.confirmed().is_some()
     }
 
-    /// Whether the log here tells, sooner or later, what became of what it writes.
-    pub(super) fn is_told_by_log(&self) -> bool {
+    /// Whether the local log will eventually show the outcome of the write.
+    pub(super) fn is_decided_by_log(&self) -> bool {
         self.can_be_learnt() && !self.is_kept()
     }
 
-    /// Whether it is certain that nobody will take what it writes: the log here is in a later term.
+    /// Whether no leader can accept the write any more, because the local log has reached a later term.
     pub(super) fn is_void(&self, applied_term: u64) -> bool {
-        self.is_told_by_log() && self.last_term.is_some_and(|last| last < applied_term)
+        self.is_decided_by_log() && self.last_term.is_some_and(|last| last < applied_term)
     }
 
-    /// A blocking command that has found nothing waits on, for the next leader if this one is lost.
+    /// Whether these replies end the request. A blocking command that has found no data keeps waiting, at the next leader if necessary.
     pub(super) fn is_ended_by(&self, replies: &[Reply<'_>]) -> bool {
         !(self.waiting.request.commands.waits() && replies.first().is_some_and(found_nothing))
     }

@@ -1,13 +1,14 @@
-//! Whether stored scripts [pop](commands::pops), for a node that has no replica and so lacks their texts (format 5).
+//! Learns whether stored scripts may [pop](engine::pops) an element, on a node that has no replica and so lacks their texts (format 5).
+//! During an outage, a write that may pop waits longer for its outcome, so that the element is not lost.
 //!
-//! It asks the leader when it forwards a call, because nobody answers during the outage in which it has to know.
+//! The node asks the leader in advance, when it forwards a call of the script, because no leader can answer during an outage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base::{Db, NodeId};
-use commands::Reply;
-use commands::pops::{POPS, for_each_stored};
+use engine::Reply;
+use engine::pops::{POPS, for_each_stored};
 use shard::Commands;
 
 use super::Routes;
@@ -34,12 +35,12 @@ struct Script {
 }
 
 impl RemoteScripts {
-    /// `None` if no leader has answered.
+    /// Whether the script pops; `None` if no leader has answered.
     pub(super) fn pops(&self, name: &[u8]) -> Option<bool> {
         self.by_name.get(name)?.pops
     }
 
-    /// Ignores the answers to other requests.
+    /// Records the answer to a question about a script. Ignores the answers to other requests.
     pub(super) fn take_answer(&mut self, id: u64, outcome: &Outcome) {
         let Some(script) = (self.asked.remove(&id)).and_then(|name| self.by_name.get_mut(&name))
         else {
@@ -47,7 +48,8 @@ impl RemoteScripts {
         };
         match outcome.as_deref() {
             Ok([Reply::Integer(pops)]) => script.pops = Some(*pops == 1),
-            // A client loads its script after `NOSCRIPT`, and calls it again at once.
+            // The script is probably unknown. Ask again at the next call, because a client that gets `NOSCRIPT` loads the script and
+            // retries at once.
             _ => script.next_question_at = Duration::ZERO,
         }
     }
@@ -78,7 +80,7 @@ impl Routes {
             }
             let question = Commands::at_once(&POPS, Db::default(), &[b"script-pops", &name]);
             outbox.put_forward(leader, Kind::Forward, self.shard, *id, u64::MAX, |out| {
-                question.encode_with_caller(out);
+                question.encode(out);
             });
             let script = scripts.by_name.entry(name.clone()).or_default();
             script.next_question_at = now + REPEAT_AFTER;

@@ -6,25 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::{ReplicaId, ShardId};
-use commands::Reply;
+use engine::Reply;
 use keyspace::ShardState;
 use shard::{Shard, SnapshotMeta};
 use wal::testing::{Fault, MemDisk, Operation};
 use wal::{Snapshots, Wal, WalError};
 
-use super::world::{At, ELECTION, Node, PATIENCE, World, commands_of, node_id, replica_id};
+use super::world::{At, ELECTION, Node, REQUEST_TIMEOUT, World, commands_of, node_id, replica_id};
+use crate::dispatch::Input;
 use crate::dispatch::{self, Dispatched, Driver, Storage};
-use crate::startup::write_snapshot;
+use crate::snapshot::{Making, Step, write_snapshot};
 use crate::tiering::{self, Tiering};
-use crate::transfer::{Input, Making, Sender, Settings, Step, Transfers};
-use crate::wire::{Item, Parcel, items};
+use crate::transfer::{Sender, Settings, Transfers};
+use crate::wire::{Envelope, Item, items};
 use crate::{ControlInput, FromPeer, Order, ReplayCost, SnapshotPolicy, SnapshotStep, Snapshotter};
 
 /// The follower's driver.
 struct Host<'n> {
     node: &'n mut Node,
     inputs: Vec<Input>,
-    sent: Vec<Parcel>,
+    sent: Vec<Envelope>,
 }
 
 impl Driver for Host<'_> {
@@ -40,8 +41,8 @@ impl Driver for Host<'_> {
         self.inputs.push(input);
     }
     fn want_snapshot(&mut self, _: ShardId) {}
-    fn send(&mut self, parcel: Parcel) -> bool {
-        self.sent.push(parcel);
+    fn send(&mut self, envelope: Envelope) -> bool {
+        self.sent.push(envelope);
         true
     }
     fn purge_log(&mut self, _: ShardId, _: ReplicaId, _: u64) {}
@@ -55,14 +56,14 @@ impl Storage for Host<'_> {
         _: ShardId,
         work: impl FnOnce(Option<&Shard>, &mut ShardState) -> R,
     ) -> R {
-        work(self.node.turn.shard(), &mut self.node.outside.keyspace)
+        work(self.node.turn.shard(), &mut self.node.env.keyspace)
     }
     fn with_keyspace<R>(
         &mut self,
         _: ShardId,
         work: impl FnOnce(&mut ShardState, Duration) -> R,
     ) -> R {
-        work(&mut self.node.outside.keyspace, Duration::ZERO)
+        work(&mut self.node.env.keyspace, Duration::ZERO)
     }
     fn replay_cost(&self, _: ShardId) -> ReplayCost {
         unreachable!()
@@ -89,7 +90,7 @@ impl Storage for Host<'_> {
             &mut |_| {},
         )
         .unwrap();
-        wal.append([&self.node.outside.records[..]]).unwrap();
+        wal.append([&self.node.env.records[..]]).unwrap();
         wal.sync().unwrap();
         work(&mut wal)
     }
@@ -97,7 +98,7 @@ impl Storage for Host<'_> {
         Ok(())
     }
     fn is_disk_full(&self) -> bool {
-        self.node.outside.has_no_room
+        self.node.env.has_no_space
     }
     fn fail(&mut self, failure: &WalError) {
         panic!("{failure}");
@@ -162,8 +163,8 @@ impl CatchUp {
             ShardState::new(7),
         )
         .unwrap();
-        let mut making = Making::begin(shard, &mut node.outside.keyspace).unwrap();
-        while making.step(&mut node.outside.keyspace) == Step::More {}
+        let mut making = Making::begin(shard, &mut node.env.keyspace).unwrap();
+        while making.step(&mut node.env.keyspace) == Step::More {}
         making.write(&sent).unwrap();
         let (replica, (meta, bytes)) = (replica_id(leader), making.finish().unwrap());
         world.order(
@@ -174,7 +175,7 @@ impl CatchUp {
                 bytes,
             },
         );
-        world.pass(2 * PATIENCE);
+        world.pass(2 * REQUEST_TIMEOUT);
         for other in (0..3).filter(|it| *it != lagging) {
             world.connect(lagging, other);
         }
@@ -247,7 +248,7 @@ impl CatchUp {
                 inputs: Vec::new(),
                 sent: Vec::new(),
             };
-            let entries = crate::transfer::read_entries(&mut host, shard, &wanted).unwrap();
+            let entries = crate::log_reader::read_entries(&mut host, shard, &wanted).unwrap();
             host.order(
                 shard,
                 Order::EntriesRead {
@@ -299,7 +300,7 @@ impl CatchUp {
 fn the_old_state_goes_before_the_load_and_is_not_read_as_empty() {
     let mut it = CatchUp::unloaded();
     let node = &it.world.nodes[it.lagging];
-    assert!(node.outside.keyspace.is_absent && node.outside.keyspace.position.is_none());
+    assert!(node.env.keyspace.is_absent && node.env.keyspace.position.is_none());
     assert_eq!(node.out.replaced[0].len(base::Db::default()), 2);
     assert_eq!(it.shard().snapshot_meta(), None);
     let mut stale = commands_of(&[&["exists", "n"]]);
@@ -309,7 +310,7 @@ fn the_old_state_goes_before_the_load_and_is_not_read_as_empty() {
     it.world.run_jobs(it.lagging);
     assert_eq!(it.world.replies(read), [Reply::Integer(1)]);
     it.expect_recovery();
-    assert!(!it.world.nodes[it.lagging].outside.keyspace.is_absent);
+    assert!(!it.world.nodes[it.lagging].env.keyspace.is_absent);
 }
 
 #[test]
@@ -405,7 +406,7 @@ fn a_full_log_ends_the_pause_after_a_failed_snapshot() {
             }
             SnapshotStep::Idle(wait) => {
                 now += wait;
-                host.node.outside.has_no_room = now.as_secs() >= 13;
+                host.node.env.has_no_space = now.as_secs() >= 13;
                 snapshotter.plan(BTreeSet::new(), None, &mut host);
             }
         }

@@ -1,11 +1,11 @@
 //! Consistency checks and quarantine.
 
 use base::Db;
-use commands::{Meter, Reply, WriteContext};
+use engine::{Meter, Reply, WriteContext};
 use shard::CheckRequest;
 
 use super::world::{At, ELECTION, World, replica_id};
-use crate::{Order, Outside};
+use crate::{Environment, Order};
 
 const SLOW: CheckRequest = CheckRequest {
     after: 0,
@@ -23,15 +23,15 @@ fn filled() -> (World, At) {
 
 /// Changes one replica without the log.
 fn corrupt(world: &mut World, at: At) {
-    world.nodes[at].outside.write_keyspace(|keyspace| {
+    world.nodes[at].env.write_keyspace(|keyspace| {
         let meter = Meter::default();
         let context = WriteContext::new(Db::default(), keyspace.stamp(), 0, &meter);
-        let set = commands::by_name(b"set").unwrap();
-        commands::apply(keyspace, set, &[b"set", b"k7", b"100"], context);
+        let set = engine::by_name(b"set").unwrap();
+        engine::apply(keyspace, set, &[b"set", b"k7", b"100"], context);
     });
 }
 
-fn digests(world: &World) -> Vec<meta::ReplicaDigest> {
+fn digests(world: &World) -> Vec<cluster_map::ReplicaDigest> {
     let nodes = world.nodes.iter();
     nodes
         .filter_map(|node| node.turn.status()?.digest)

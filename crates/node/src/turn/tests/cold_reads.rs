@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use base::{Db, Format};
-use commands::Reply;
+use base::Db;
+use engine::Reply;
 use keyspace::tier::testing::MemoryStore;
 use keyspace::{Expiry, Lookups, ShardState};
 
-use super::world::{At, ELECTION, PATIENCE, World, commands_of, replica_id};
+use super::world::{At, ELECTION, REQUEST_TIMEOUT, World, commands_of, replica_id};
 use crate::Order;
 
 type Stores = Vec<Arc<MemoryStore>>;
@@ -16,7 +16,7 @@ type Stores = Vec<Arc<MemoryStore>>;
 fn fill(world: &mut World, keys: usize, bytes: usize) -> Stores {
     world.pass(ELECTION);
     let stores = world.nodes.iter_mut().map(|node| {
-        let state = &mut node.outside.keyspace;
+        let state = &mut node.env.keyspace;
         let store = MemoryStore::attach(state);
         for key in (0..keys).map(|it| it.to_string()) {
             let value = "0".repeat(bytes.saturating_sub(key.len())) + &key;
@@ -41,7 +41,7 @@ fn cold_world(nodes: usize, keys: usize, bytes: usize) -> (World, At, Stores) {
 }
 
 fn state(world: &mut World, at: At) -> &mut ShardState {
-    &mut world.nodes[at].outside.keyspace
+    &mut world.nodes[at].env.keyspace
 }
 
 fn bulk(text: &str) -> Reply<'_> {
@@ -80,7 +80,7 @@ fn a_slow_disk_delays_only_its_request_whose_keys_are_fetched_together() {
     );
     let hot = world.ask(follower, &[&["get", "hot"]]);
     let write = world.ask(follower, &[&["set", "1", "new"]]);
-    world.pass(3 * PATIENCE);
+    world.pass(3 * REQUEST_TIMEOUT);
     assert_eq!(world.replies(hot), [bulk("h")]);
     assert_eq!(world.replies(write), [Reply::Ok]);
     assert_eq!((world.answer(cold), stores[leader].reads()), (None, 0));
@@ -99,7 +99,7 @@ fn a_read_that_stops_at_its_first_miss_gets_all_its_keys_in_one_round() {
     for key in ["a", "b", "c", "d", "e"] {
         world.ask(at, &[&["pfadd", key, key]]);
     }
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     state(&mut world, at).relieve().unwrap();
     let read = world.ask(
         at,
@@ -319,7 +319,7 @@ fn a_damaged_leader_that_stays_asks_for_retries_and_later_names_the_key() {
         let read = world.ask(leader, &[&["get", "0"]]);
         world.settle();
         world.run_fetches(leader);
-        world.pass(5 * PATIENCE);
+        world.pass(5 * REQUEST_TIMEOUT);
         read
     });
     assert_eq!(world.refusal(first), shard::Refusal::Busy);
@@ -329,22 +329,20 @@ fn a_damaged_leader_that_stays_asks_for_retries_and_later_names_the_key() {
 }
 
 #[test]
-fn followers_load_what_the_leader_reads_again_from_format_4_on() {
-    for (format, loads) in [(Format::LATEST, 1), (Format::V3, 0)] {
-        let mut world = World::in_format(format, 3, 3);
-        let (leader, follower) = (world.elect(), world.follower());
-        fill(&mut world, 3, 1);
-        world.tick();
-        for call in [["get", "0"], ["get", "0"], ["get", "1"], ["type", "2"]] {
-            world.ask(leader, &[&call]);
-            world.settle();
-            world.run_fetches(leader);
-        }
-        (0..2).for_each(|_| world.tick());
-        assert_eq!(world.run_fetches(follower), loads);
-        world.tick();
-        let read = ask_stale(&mut world, follower, &["get", "0"]);
+fn followers_load_what_the_leader_reads_again() {
+    let mut world = World::new(3, 3);
+    let (leader, follower) = (world.elect(), world.follower());
+    fill(&mut world, 3, 1);
+    world.tick();
+    for call in [["get", "0"], ["get", "0"], ["get", "1"], ["type", "2"]] {
+        world.ask(leader, &[&call]);
         world.settle();
-        assert_eq!(world.answer(read).is_some(), loads == 1);
+        world.run_fetches(leader);
     }
+    (0..2).for_each(|_| world.tick());
+    assert_eq!(world.run_fetches(follower), 1);
+    world.tick();
+    let read = ask_stale(&mut world, follower, &["get", "0"]);
+    world.settle();
+    assert!(world.answer(read).is_some());
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use base::Db;
-use commands::Reply;
-use commands::transaction::EXEC;
+use engine::Reply;
+use engine::transaction::EXEC;
 use keyspace::tier::testing::MemoryStore;
 use shard::Commands;
 
@@ -16,9 +16,9 @@ pub(super) fn request(calls: &str) -> Commands {
     for call in calls.trim_start_matches("multi;").split_terminator(';') {
         let words = Vec::from_iter(call.split(' ').map(|it| it.replace('~', " ")));
         let args = Vec::from_iter(words.iter().map(String::as_bytes));
-        let command = commands::by_name(args[0]).unwrap();
+        let command = engine::by_name(args[0]).unwrap();
         pipeline.push(command, db, &args);
-        commands::log::encode(&mut queued, command.id, db, &args[1..]);
+        engine::log::encode(&mut queued, command.id, db, &args[1..]);
     }
     match calls.starts_with("multi;") {
         true => Commands::at_once(&EXEC, db, &[b"exec", b"", &queued]),
@@ -44,7 +44,7 @@ pub(super) struct Tiered {
     pub(super) world: World,
     pub(super) leader: At,
     pub(super) stores: Vec<Arc<MemoryStore>>,
-    /// Those of all nodes so far.
+    /// The number of jobs that all nodes have run so far.
     jobs: usize,
 }
 
@@ -66,9 +66,8 @@ impl Tiered {
     pub(super) fn cold(voters: usize, calls: &str) -> Tiered {
         let mut it = Tiered::hot(voters, calls);
         for node in &mut it.world.nodes {
-            it.stores
-                .push(MemoryStore::attach(&mut node.outside.keyspace));
-            node.outside.keyspace.relieve().unwrap();
+            it.stores.push(MemoryStore::attach(&mut node.env.keyspace));
+            node.env.keyspace.relieve().unwrap();
         }
         it.world.tick();
         it
@@ -91,7 +90,7 @@ impl Tiered {
                     has_worked = true;
                 }
                 if let Some(job) = node.out.job.take() {
-                    node.inputs.job = Some(job.run(&mut node.outside.keyspace));
+                    node.inputs.job = Some(job.run(&mut node.env.keyspace));
                     (self.jobs, has_worked) = (self.jobs + 1, true);
                 }
             }

@@ -1,7 +1,7 @@
 //! Replicas that cannot read a value from their disk.
 
-use commands::Reply;
-use meta::ReplicaStatus;
+use cluster_map::ReplicaStatus;
+use engine::Reply;
 use shard::Refusal;
 
 use super::cold_writes::{Tiered, all_types, request};
@@ -60,7 +60,7 @@ fn on_a_sole_copy_commands_name_the_key_and_change_nothing() {
     // The session then sends each half, so that only the read fails.
     assert_eq!(
         it.run("get n;del none"),
-        [commands::cross::Halt::Divide(1).reply()]
+        [engine::cross::Halt::Divide(1).reply()]
     );
     assert_eq!(
         it.run("del h q;set n 5;incr n"),
@@ -75,7 +75,7 @@ fn a_sole_voter_stops_without_a_reply_if_a_logged_write_meets_damage() {
         it.stores[0].damage_existing();
         it.run("rpush o 1");
         let ticket = it.ask(calls);
-        assert_eq!(it.world.nodes[0].outside.failures, 1, "{calls}");
+        assert_eq!(it.world.nodes[0].env.failures, 1, "{calls}");
         assert!(it.world.answer(ticket).is_none(), "{calls}");
     }
 }
@@ -89,7 +89,7 @@ fn a_leader_that_meets_damage_is_quarantined_before_its_keyspace_returns() {
     it.world.settle();
     it.world.run_fetches(old);
     let node = &mut it.world.nodes[old];
-    let done = node.out.job.take().unwrap().run(&mut node.outside.keyspace);
+    let done = node.out.job.take().unwrap().run(&mut node.env.keyspace);
     assert!(done.is_open());
     node.inputs.job = Some(done);
     it.world.turn(old);
@@ -122,7 +122,7 @@ fn damage_that_no_write_has_met_never_retires_a_leader() {
     let mut it = Tiered::cold(3, "set n 1");
     for at in 0..3 {
         it.stores[at].damage_existing();
-        let state = &it.world.nodes[at].outside.keyspace;
+        let state = &it.world.nodes[at].env.keyspace;
         let extent = state.entry(base::Db::default(), b"n").unwrap().extent();
         let cause = extent.unwrap().read().unwrap_err().to_string();
         it.world.tick();

@@ -4,14 +4,14 @@ use keyspace::Classes;
 
 use super::world::{At, ELECTION, HEARTBEAT, World, replica_id};
 use crate::Order;
-use crate::wire::{Heard, Topics};
+use crate::wire::{EventRef, Topics};
 
 /// The node without a replica.
 const FAR: At = 3;
 const FLUSH: &str = "flushdb ";
 
 fn listen(world: &mut World, at: At, topics: Topics) {
-    world.nodes[at].outside.interest.set(topics);
+    world.nodes[at].env.interest.set(topics);
     let tracks = topics.has(Topics::CHANGES);
     world.want_notices(
         at,
@@ -29,7 +29,7 @@ fn tracked() -> (World, At) {
     let (mut world, leader) = World::led(4, 3);
     listen(&mut world, FAR, Topics::CHANGES);
     assert_eq!(world.nodes[FAR].turn.subscribed_version(), 1);
-    world.nodes[FAR].outside.interest.note_caches();
+    world.nodes[FAR].env.interest.note_caches();
     (world, leader)
 }
 
@@ -48,9 +48,10 @@ fn take(world: &mut World, at: At) -> Vec<String> {
         std::mem::take(&mut out.events),
         std::mem::take(&mut out.notices),
     );
-    let remote = events.iter().flat_map(|bytes| Heard::decode_all(bytes));
-    let local = notices.iter().flat_map(|(_, all)| all).map(Heard::of);
-    let line = |heard: Heard<'_>| format!("{} {}", heard.event, String::from_utf8_lossy(heard.key));
+    let remote = events.iter().flat_map(|bytes| EventRef::decode_all(bytes));
+    let local = notices.iter().flat_map(|(_, all)| all).map(EventRef::of);
+    let line =
+        |event: EventRef<'_>| format!("{} {}", event.event, String::from_utf8_lossy(event.key));
     remote.chain(local).map(line).collect()
 }
 
@@ -77,7 +78,7 @@ fn nothing_is_collected_or_sent_without_a_listener() {
     for at in 0..4 {
         assert_eq!(take(&mut world, at), [""; 0]);
         let turn = &world.nodes[at].turn;
-        assert!(turn.subscribers.is_empty() && turn.subscription.is_idle());
+        assert!(!turn.events.is_active());
     }
 }
 
@@ -128,7 +129,7 @@ fn a_subscription_that_begins_after_clients_have_read_flushes() {
     world.swallowed.insert((FAR, leader));
     listen(&mut world, FAR, Topics::CHANGES);
     assert_eq!(world.nodes[FAR].turn.subscribed_version(), 0);
-    world.nodes[FAR].outside.interest.note_caches();
+    world.nodes[FAR].env.interest.note_caches();
     world.swallowed.clear();
     world.pass(2 * HEARTBEAT);
     assert_eq!(take(&mut world, FAR), [FLUSH]);
@@ -152,7 +153,7 @@ fn a_node_that_loses_its_replica_flushes_and_subscribes() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     listen(&mut world, follower, Topics::CHANGES);
-    world.nodes[follower].outside.interest.note_caches();
+    world.nodes[follower].env.interest.note_caches();
     let replica = replica_id(follower);
     world.order(follower, Order::Destroy { replica });
     world.settle();
@@ -179,14 +180,14 @@ fn a_follower_delivers_a_writes_events_before_its_reply_unless_it_lags() {
     let follower = world.follower();
     listen(&mut world, follower, Topics::CHANGES);
     for is_slow in [false, true] {
-        world.nodes[follower].outside.is_held = true;
+        world.nodes[follower].env.is_held = true;
         let ticket = world.ask(follower, &[&["set", "a", "1"]]);
         world.settle();
         assert!(world.answer(ticket).is_none());
         if is_slow {
             world.pass(HEARTBEAT);
         } else {
-            world.nodes[follower].outside.is_held = false;
+            world.nodes[follower].env.is_held = false;
             world.settle();
             assert_eq!(take(&mut world, follower), ["set a"]);
         }
@@ -235,7 +236,7 @@ fn a_replica_that_stops_applying_flushes_and_reports_a_gap() {
         follower,
         Topics::CHANGES.and_if(true, Topics::MESSAGES),
     );
-    world.nodes[follower].outside.is_congested = true;
+    world.nodes[follower].env.is_congested = true;
     world.pass(8 * ELECTION);
     assert_eq!(take(&mut world, follower), [""; 0]);
     set(&mut world, leader, "a");
@@ -247,7 +248,7 @@ fn a_replica_that_stops_applying_flushes_and_reports_a_gap() {
         events.contains(&FLUSH.into()) && events.contains(&"lost ".into()),
         "{events:?}"
     );
-    world.nodes[follower].outside.is_congested = false;
+    world.nodes[follower].env.is_congested = false;
     world.until("it catches up", |world| world.number(follower, "a") == 1);
     take(&mut world, follower);
     world.pass(8 * ELECTION);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
-use super::world::{At, ELECTION, PATIENCE, World};
+use super::world::{At, ELECTION, REQUEST_TIMEOUT, World};
 
-/// What is read of `k` on that node.
+/// Reads `k` on that node.
 fn read(world: &mut World, at: At) -> Reply<'static> {
     let read = world.ask(at, &[&["get", "k"]]);
     world.settle();
@@ -25,9 +25,9 @@ fn what_was_seen_to_expire_stays_away_when_the_clock_is_set_back() {
     let mut world = World::new(1, 1);
     world.settle();
     store(&mut world, 0);
-    world.nodes[0].outside.ahead = Duration::from_secs(10);
+    world.nodes[0].env.ahead = Duration::from_secs(10);
     assert_eq!(read(&mut world, 0), Reply::Null);
-    world.nodes[0].outside.ahead = Duration::ZERO;
+    world.nodes[0].env.ahead = Duration::ZERO;
     assert_eq!(read(&mut world, 0), Reply::Null);
 }
 
@@ -35,7 +35,7 @@ fn what_was_seen_to_expire_stays_away_when_the_clock_is_set_back() {
 fn what_was_seen_to_expire_stays_away_under_a_leader_with_another_clock() {
     let (mut world, first) = World::led(3, 3);
     store(&mut world, first);
-    world.nodes[first].outside.ahead = Duration::from_secs(10);
+    world.nodes[first].env.ahead = Duration::from_secs(10);
     assert_eq!(read(&mut world, first), Reply::Null);
     world.isolate(first);
     world.until("another leader", |world| {
@@ -53,7 +53,7 @@ fn only_reads_of_what_has_just_expired_make_entries() {
     let last = |world: &World| world.nodes[0].turn.shard().unwrap().last_index();
     let before = last(&world);
     assert_eq!(read(&mut world, 0), Reply::bulk(b"v"));
-    world.nodes[0].outside.ahead = Duration::from_secs(10);
+    world.nodes[0].env.ahead = Duration::from_secs(10);
     let other = world.ask(0, &[&["get", "other"]]);
     world.settle();
     assert_eq!(world.replies(other), [Reply::Null]);
@@ -71,9 +71,9 @@ fn while_the_disk_is_full_keys_stay_that_nobody_has_seen_expire() {
         world.nodes[0].turn.config.short_read_bytes = short_bytes;
         world.settle();
         store(&mut world, 0);
-        let outside = &mut world.nodes[0].outside;
-        outside.has_no_room = true;
-        outside.ahead = Duration::from_secs(10);
+        let env = &mut world.nodes[0].env;
+        env.has_no_space = true;
+        env.ahead = Duration::from_secs(10);
         for call in [
             &["get", "k"][..],
             &["dbsize"],
@@ -89,7 +89,7 @@ fn while_the_disk_is_full_keys_stay_that_nobody_has_seen_expire() {
                 "{call:?}: {reply:?}"
             );
         }
-        world.nodes[0].outside.has_no_room = false;
+        world.nodes[0].env.has_no_space = false;
         let gone = world.ask(0, &[&["get", "k"]]);
         world.settle();
         world.run_jobs(0);
@@ -102,24 +102,24 @@ fn a_read_whose_entry_is_lost_had_no_effect() {
     let (mut world, first) = World::led(3, 3);
     store(&mut world, first);
     world.isolate(first);
-    world.nodes[first].outside.ahead = Duration::from_secs(10);
+    world.nodes[first].env.ahead = Duration::from_secs(10);
     let read = world.ask(first, &[&["get", "k"]]);
     world.settle();
     assert_eq!(world.answer(read), None);
     let asked = world.now;
     world.until("an answer", |world| world.answer(read).is_some());
     assert_eq!(world.refusal(read), Refusal::Unreachable);
-    // It was deposed an election timeout or two after that, and learns nothing of the entry for a patience.
-    assert!(world.now - asked <= PATIENCE + 3 * ELECTION);
+    // The leader was deposed an election timeout or two later, and does not learn the entry's outcome within the request timeout.
+    assert!(world.now - asked <= REQUEST_TIMEOUT + 3 * ELECTION);
 }
 
 #[test]
 fn what_is_set_while_the_clock_is_behind_the_log_expires_all_the_same() {
     let mut world = World::new(1, 1);
     world.settle();
-    world.nodes[0].outside.ahead = Duration::from_secs(3600);
+    world.nodes[0].env.ahead = Duration::from_secs(3600);
     store(&mut world, 0);
-    world.nodes[0].outside.ahead = Duration::ZERO;
+    world.nodes[0].env.ahead = Duration::ZERO;
     let lock = world.ask(0, &[&["set", "k", "v", "px", "500"]]);
     world.settle();
     assert_eq!(world.replies(lock), [Reply::Ok]);

@@ -1,25 +1,25 @@
-//! From a session on one node to the leader on another, rule by rule.
+//! The rules for forwarding a request to a leader on another node.
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
-use super::world::{At, ELECTION, HEARTBEAT, PATIENCE, World, commands_of, node_id};
+use super::world::{At, ELECTION, HEARTBEAT, REQUEST_TIMEOUT, World, commands_of, node_id};
 use crate::wire::{Item, items};
 use crate::{FromPeer, Order};
 
-/// How many forwards are on their way to a node.
+/// The number of forwarded requests in flight to a node.
 fn forwards(world: &World, to: At) -> usize {
-    let parcels = world.mail.iter();
-    let to_node = parcels.filter(|(_, parcel)| parcel.to == node_id(to));
+    let envelopes = world.mail.iter();
+    let to_node = envelopes.filter(|(_, envelope)| envelope.to == node_id(to));
     to_node
-        .flat_map(|(_, parcel)| items(&parcel.payload).unwrap())
+        .flat_map(|(_, envelope)| items(&envelope.payload).unwrap())
         .filter(|item| matches!(item, Ok(Item::Forward { .. })))
         .count()
 }
 
-/// Three nodes, the third without a replica; who leads, and who follows.
+/// Three nodes, the third without a replica. Also returns the leader and the follower.
 fn three() -> (World, At, At) {
     let (world, leader) = World::led(3, 2);
     (world, leader, 1 - leader)
@@ -79,14 +79,14 @@ fn a_node_that_does_not_lead_says_who_does() {
     }
     world.settle();
     assert_eq!(world.replies(write), [Reply::ONE]);
-    // The next one goes there at once.
+    // The next request goes directly to the leader.
     world.ask(2, &[&["incr", "n"]]);
     world.turn(2);
     assert_eq!(forwards(&world, leader), 1);
 }
 
 #[test]
-fn what_one_says_who_does_not_lead_is_no_news_once_another_is_known() {
+fn a_stale_redirect_does_not_replace_a_newer_leader() {
     let (mut world, leader, follower) = three();
     let hint = |leader| Order::Hint {
         leader: Some(node_id(leader)),
@@ -135,7 +135,7 @@ fn a_write_whose_connection_is_lost_is_uncertain_and_not_sent_again() {
     world.settle();
     assert_eq!(world.refusal(write), Refusal::Uncertain);
     world.connect(2, leader);
-    world.pass(2 * PATIENCE);
+    world.pass(2 * REQUEST_TIMEOUT);
     assert_eq!(world.number(leader, "n"), 0);
 }
 
@@ -179,10 +179,10 @@ fn a_connection_that_comes_back_is_used_at_once_by_a_follower() {
 }
 
 #[test]
-fn what_waits_in_vain_is_unreachable() {
+fn a_request_without_a_leader_fails_as_unreachable() {
     let mut world = World::new(3, 2);
     let write = world.ask(2, &[&["incr", "n"]]);
-    world.pass(PATIENCE - HEARTBEAT);
+    world.pass(REQUEST_TIMEOUT - HEARTBEAT);
     assert_eq!(world.answer(write), None);
     world.pass(2 * HEARTBEAT);
     assert_eq!(world.refusal(write), Refusal::Unreachable);
@@ -210,7 +210,7 @@ fn a_write_that_gets_no_answer_is_uncertain_in_the_end() {
     let write = world.ask(2, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.number(leader, "n"), 1);
-    world.pass(PATIENCE + ELECTION);
+    world.pass(REQUEST_TIMEOUT + ELECTION);
     assert_eq!(world.answer(write), None);
     world.pass(3 * ELECTION);
     assert_eq!(world.refusal(write), Refusal::Uncertain);
@@ -230,7 +230,7 @@ fn a_read_that_gets_no_answer_is_sent_again_and_unreachable_in_the_end() {
 
     world.swallowed.insert((leader, 2));
     let read = world.ask(2, &[&["get", "n"]]);
-    world.pass(PATIENCE + HEARTBEAT);
+    world.pass(REQUEST_TIMEOUT + HEARTBEAT);
     assert_eq!(world.refusal(read), Refusal::Unreachable);
 }
 
@@ -261,7 +261,7 @@ fn an_answer_that_comes_too_late_changes_nothing() {
             .from_peers
             .push(FromPeer::Lost(node_id(leader)));
     }
-    // The leader never heard of a loss: its answer goes out.
+    // The leader has not noticed the lost connection, so it sends its response.
     world.settle();
     assert_eq!(world.refusal(write), Refusal::Uncertain);
     assert_eq!(world.number(leader, "n"), 1);
@@ -289,7 +289,7 @@ fn only_the_node_that_was_asked_answers() {
 fn a_write_whose_connection_breaks_is_answered_over_the_next_one() {
     let (mut world, leader, follower) = three();
     for at in [leader, follower] {
-        world.nodes[at].outside.is_held = true;
+        world.nodes[at].env.is_held = true;
     }
     let write = world.ask(follower, &[&["incr", "n"]]);
     world.settle();
@@ -298,7 +298,7 @@ fn a_write_whose_connection_breaks_is_answered_over_the_next_one() {
     world.settle();
     assert_eq!(world.answer(write), None);
     for node in &mut world.nodes {
-        node.outside.is_held = false;
+        node.env.is_held = false;
     }
     world.settle();
     assert_eq!(world.replies(write), [Reply::ONE]);
@@ -321,7 +321,7 @@ fn a_node_keeps_no_more_than_its_limit_of_what_it_forwards() {
 fn what_waits_in_other_shards_leaves_less_for_this_one() {
     let (mut world, leader, _) = three();
     world.swallowed.insert((2, leader));
-    world.nodes[2].outside.waiting_elsewhere = 8_000;
+    world.nodes[2].env.waiting_elsewhere = 8_000;
     let large = "v".repeat(3_000);
     let asked: Vec<u64> = (0..2)
         .map(|_| world.ask(2, &[&["set", "k", &large]]))
@@ -334,8 +334,8 @@ fn what_waits_in_other_shards_leaves_less_for_this_one() {
 #[test]
 fn who_forwards_too_much_is_busy() {
     let (mut world, leader, follower) = three();
-    world.nodes[leader].outside.is_held = true;
-    world.nodes[follower].outside.is_held = true;
+    world.nodes[leader].env.is_held = true;
+    world.nodes[follower].env.is_held = true;
     let large = "v".repeat(6_000);
     let mut ask = || {
         let ticket = world.ask(2, &[&["set", "k", &large]]);
@@ -346,7 +346,7 @@ fn who_forwards_too_much_is_busy() {
     assert_eq!(world.refusal(asked[2]), Refusal::Busy);
     assert_eq!(world.refusal(asked[3]), Refusal::Busy);
     for node in &mut world.nodes {
-        node.outside.is_held = false;
+        node.env.is_held = false;
     }
     world.settle();
     for ticket in &asked[..2] {
@@ -357,8 +357,8 @@ fn who_forwards_too_much_is_busy() {
 #[test]
 fn a_leader_takes_no_more_than_its_limit_of_other_nodes() {
     let (mut world, leader, follower) = three();
-    world.nodes[leader].outside.is_held = true;
-    world.nodes[follower].outside.is_held = true;
+    world.nodes[leader].env.is_held = true;
+    world.nodes[follower].env.is_held = true;
     let large = "v".repeat(6_000);
     for id in 0..4 {
         world.nodes[leader]
@@ -373,9 +373,9 @@ fn a_leader_takes_no_more_than_its_limit_of_other_nodes() {
             });
     }
     world.turn(leader);
-    let parcel = world.mail.iter();
-    let mut parcel = parcel.filter(|(_, parcel)| parcel.to == node_id(2));
-    let payload = &parcel.next().unwrap().1.payload;
+    let envelope = world.mail.iter();
+    let mut envelope = envelope.filter(|(_, envelope)| envelope.to == node_id(2));
+    let payload = &envelope.next().unwrap().1.payload;
     let refused: Vec<u64> = items(payload)
         .unwrap()
         .map(
@@ -405,35 +405,35 @@ fn two_nodes_that_take_each_other_for_the_leader_do_not_keep_others_busy() {
     let write = world.ask(0, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.told.values().sum::<usize>(), 3);
-    world.pass(PATIENCE + HEARTBEAT);
+    world.pass(REQUEST_TIMEOUT + HEARTBEAT);
     assert_eq!(world.refusal(write), Refusal::Unreachable);
 }
 
 #[test]
-fn a_read_has_patience_from_when_it_was_asked() {
+fn the_timeout_of_a_read_counts_from_its_arrival() {
     let (mut world, leader, _) = three();
     world.swallowed.insert((leader, 2));
     let read = world.ask(2, &[&["get", "n"]]);
     world.pass(ELECTION);
-    // It is sent again, out of step with its patience.
+    // The read's retries do not coincide with its deadline.
     world.disconnect(2, leader);
     world.connect(2, leader);
-    world.pass(PATIENCE - ELECTION - HEARTBEAT);
+    world.pass(REQUEST_TIMEOUT - ELECTION - HEARTBEAT);
     assert_eq!(world.answer(read), None);
     world.pass(2 * HEARTBEAT);
     assert_eq!(world.refusal(read), Refusal::Unreachable);
 }
 
 #[test]
-fn patience_is_not_renewed_by_being_sent_on() {
+fn a_redirect_does_not_renew_the_timeout() {
     let (mut world, leader, follower) = three();
     world.isolate(follower);
     let asked = world.now;
     let write = world.ask(2, &[&["incr", "n"]]);
     world.settle();
-    // It waits at a leader that no longer has a majority; that one does not get it through.
+    // The request waits at a leader that has lost its majority, and so cannot complete it.
     world.until("an answer", |world| world.answer(write).is_some());
-    let limit = PATIENCE + 4 * ELECTION;
+    let limit = REQUEST_TIMEOUT + 4 * ELECTION;
     assert!(world.now - asked <= limit + Duration::from_millis(100));
     assert_eq!(world.refusal(write), Refusal::Uncertain);
     assert_eq!(world.number(leader, "n"), 0);

@@ -1,28 +1,28 @@
 //! Followers whose disks are full.
 
-use base::{Db, Format, ShardId};
-use commands::cross::protocol::{self, LOCK, RELEASE, RESOLVE};
-use commands::{Command, Reply};
+use base::{Db, ShardId};
+use engine::cross::protocol::{self, LOCK, RELEASE, RESOLVE};
+use engine::{Command, Reply};
 use keyspace::{Claim, TransactionId};
 use shard::{Commands, Priority, Refusal};
 
-use super::world::{At, ELECTION, HEARTBEAT, PATIENCE, World, replica_id};
+use super::world::{At, ELECTION, HEARTBEAT, REQUEST_TIMEOUT, World, replica_id};
 use crate::Order;
 
 #[test]
-fn what_a_full_disk_cannot_take_does_not_gather_in_memory() {
+fn entries_do_not_accumulate_in_memory_on_a_full_disk() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let last = |world: &World| world.nodes[follower].turn.shard().unwrap().last_index();
     let before = last(&world);
-    world.nodes[follower].outside.has_no_room = true;
+    world.nodes[follower].env.has_no_space = true;
     for _ in 0..5 {
         world.ask(leader, &[&["incr", "n"]]);
         world.pass(HEARTBEAT);
     }
     assert_eq!((world.number(leader, "n"), last(&world)), (5, before));
     assert_eq!(world.leaders(), [leader]);
-    world.nodes[follower].outside.has_no_room = false;
+    world.nodes[follower].env.has_no_space = false;
     world.until("it has caught up", |world| world.number(follower, "n") == 5);
 }
 
@@ -32,7 +32,7 @@ fn entries_that_the_log_has_refused_are_not_applied_ahead() {
     let follower = world.follower();
     world.pass(HEARTBEAT);
     let before = last_index(&world, follower);
-    world.nodes[follower].outside.refuses_appends = true;
+    world.nodes[follower].env.refuses_appends = true;
     for _ in 0..5 {
         world.ask(leader, &[&["incr", "n"]]);
         world.pass(HEARTBEAT);
@@ -40,25 +40,25 @@ fn entries_that_the_log_has_refused_are_not_applied_ahead() {
     let shard = world.nodes[follower].turn.shard().unwrap();
     assert!(shard.committed() > before, "it knows of a commit");
     assert_eq!(world.number(follower, "n"), 0);
-    world.nodes[follower].outside.refuses_appends = false;
+    world.nodes[follower].env.refuses_appends = false;
     world.until("it has caught up", |world| world.number(follower, "n") == 5);
 }
 
 #[test]
-fn what_a_majority_has_no_room_for_is_refused_and_what_frees_is_done() {
+fn a_full_majority_refuses_growth_and_accepts_deletes() {
     let (mut world, leader) = World::led(3, 3);
     let before = world.ask(leader, &[&["set", "k", "v"]]);
     world.settle();
     assert_eq!(world.replies(before), [Reply::Ok]);
     let followers: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    world.nodes[followers[0]].outside.room = Some(1000);
+    world.nodes[followers[0]].env.room = Some(1000);
     world.pass(HEARTBEAT);
-    // One of three does no harm.
+    // One full disk of three does no harm.
     let write = world.ask(leader, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.replies(write), [Reply::ONE]);
-    world.nodes[followers[1]].outside.room = Some(1000);
-    // The answer to this tells the leader.
+    world.nodes[followers[1]].env.room = Some(1000);
+    // The response to this write reports the full disk to the leader.
     world.ask(leader, &[&["incr", "n"]]);
     world.settle();
     let write = world.ask(leader, &[&["incr", "n"]]);
@@ -66,7 +66,7 @@ fn what_a_majority_has_no_room_for_is_refused_and_what_frees_is_done() {
     world.settle();
     assert_eq!(world.refusal(write), Refusal::DiskFull);
     assert_eq!(world.replies(frees), [Reply::ONE]);
-    world.nodes[followers[1]].outside.room = None;
+    world.nodes[followers[1]].env.room = None;
     world.pass(HEARTBEAT);
     let write = world.ask(leader, &[&["incr", "n"]]);
     world.settle();
@@ -74,10 +74,10 @@ fn what_a_majority_has_no_room_for_is_refused_and_what_frees_is_done() {
 }
 
 #[test]
-fn who_does_not_answer_has_no_room_either() {
+fn a_silent_follower_counts_as_full() {
     let (mut world, leader) = World::led(3, 3);
     let followers: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    world.nodes[followers[0]].outside.room = Some(1000);
+    world.nodes[followers[0]].env.room = Some(1000);
     for (from, to) in [(followers[1], leader), (leader, followers[1])] {
         world.swallowed.insert((from, to));
     }
@@ -91,11 +91,11 @@ fn who_does_not_answer_has_no_room_either() {
 fn a_new_leader_waits_for_the_answers_of_others_before_it_counts_them_as_full() {
     let (mut world, leader) = World::led(3, 3);
     let followers: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    world.nodes[followers[0]].outside.room = Some(1000);
+    world.nodes[followers[0]].env.room = Some(1000);
     world.order(leader, Order::Lead(replica_id(followers[1])));
     world.settle();
     assert_eq!(world.leaders(), [followers[1]]);
-    // The one that has room does not answer yet.
+    // The follower with free space does not answer yet.
     world.swallowed.insert((leader, followers[1]));
     world.pass(HEARTBEAT);
     let write = world.ask(followers[1], &[&["incr", "n"]]);
@@ -104,10 +104,10 @@ fn a_new_leader_waits_for_the_answers_of_others_before_it_counts_them_as_full() 
 }
 
 #[test]
-fn an_entry_is_taken_whatever_its_size_as_long_as_there_is_room_at_all() {
+fn an_entry_is_taken_whatever_its_size_as_long_as_there_is_space_at_all() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
-    world.nodes[follower].outside.room = Some(1000);
+    world.nodes[follower].env.room = Some(1000);
     let large = "v".repeat(2000);
     world.ask(leader, &[&["set", "k", &large]]);
     world.settle();
@@ -116,19 +116,19 @@ fn an_entry_is_taken_whatever_its_size_as_long_as_there_is_room_at_all() {
 }
 
 #[test]
-fn a_write_that_only_its_leader_had_room_for_is_uncertain_in_time() {
+fn a_write_that_only_its_leader_had_space_for_is_uncertain_in_time() {
     let (mut world, leader) = World::led(3, 3);
     for follower in others(leader) {
-        world.nodes[follower].outside.has_no_room = true;
-        world.nodes[follower].outside.refuses_appends = true;
+        world.nodes[follower].env.has_no_space = true;
+        world.nodes[follower].env.refuses_appends = true;
     }
     let write = world.ask(leader, &[&["incr", "n"]]);
-    world.pass(PATIENCE + ELECTION);
+    world.pass(REQUEST_TIMEOUT + ELECTION);
     assert_eq!(world.leaders(), [leader]);
     assert_eq!(world.refusal(write), Refusal::Uncertain);
     for follower in others(leader) {
-        world.nodes[follower].outside.has_no_room = false;
-        world.nodes[follower].outside.refuses_appends = false;
+        world.nodes[follower].env.has_no_space = false;
+        world.nodes[follower].env.refuses_appends = false;
     }
     world.pass(ELECTION);
     let write = world.ask(leader, &[&["incr", "n"]]);
@@ -138,8 +138,8 @@ fn a_write_that_only_its_leader_had_room_for_is_uncertain_in_time() {
 
 /// The disk of that node has only the space left that is reserved for recovery.
 fn exhaust(world: &mut World, at: At) {
-    let outside = &mut world.nodes[at].outside;
-    (outside.room, outside.lowest_priority) = (Some(1000), Priority::Recovery);
+    let env = &mut world.nodes[at].env;
+    (env.room, env.lowest_priority) = (Some(1000), Priority::Recovery);
 }
 
 fn others(leader: At) -> Vec<At> {
@@ -196,7 +196,7 @@ fn the_reserve_releases_locks_and_takes_no_new_ones() {
     step(&mut world, leader, &LOCK, &lock(1));
     step(&mut world, leader, &LOCK, &lock(2));
     let holders = |world: &World| {
-        let locks = &world.nodes[leader].outside.keyspace.locks;
+        let locks = &world.nodes[leader].env.keyspace.locks;
         locks.holders().len()
     };
     (0..3).for_each(|at| exhaust(&mut world, at));
@@ -240,13 +240,15 @@ fn a_follower_keeps_its_reserve_while_the_others_make_a_majority() {
 }
 
 #[test]
-fn format_2_neither_reports_the_reserve_nor_asks_for_it() {
-    let mut world = World::in_format(Format::V2, 3, 3);
-    let leader = world.elect();
-    world.pass(HEARTBEAT);
-    (others(leader).into_iter()).for_each(|at| exhaust(&mut world, at));
-    world.pass(HEARTBEAT);
-    let frees = world.ask(leader, &[&["del", "k"]]);
-    world.pass(3 * HEARTBEAT);
-    assert_eq!(world.answer(frees), None);
+fn a_forwarded_write_that_is_stuck_in_the_log_is_neither_refused_nor_sent_again() {
+    let (mut world, leader) = World::led(3, 3);
+    let follower = world.follower();
+    let write = world.ask(follower, &[&["incr", "n"]]);
+    (others(leader).into_iter()).for_each(|at| world.nodes[at].env.has_no_space = true);
+    world.pass(4 * REQUEST_TIMEOUT);
+    assert_eq!(world.leaders(), [leader]);
+    assert_eq!(world.refusal(write), Refusal::Uncertain);
+    (others(leader).into_iter()).for_each(|at| world.nodes[at].env.has_no_space = false);
+    world.pass(4 * ELECTION);
+    assert_eq!(world.number(leader, "n"), 1);
 }

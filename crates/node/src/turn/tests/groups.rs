@@ -1,10 +1,10 @@
-//! Many who wait for one stream as readers of a group.
+//! Several blocked readers of one consumer group.
 
-use commands::Reply;
+use engine::Reply;
 use shard::Ticket;
 
 use super::world::{HEARTBEAT, World};
-use crate::Leave;
+use crate::Cancellation;
 
 fn reads_for(world: &World, tickets: &[u64]) -> usize {
     tickets
@@ -28,7 +28,7 @@ fn one_entry_of_a_stream_is_tried_for_one_reader_of_each_group() {
                 world.ask_and_settle(at, &[&call[..], &["streams", "s", ">"]].concat())
             })
             .collect();
-        let logged = |world: &World| world.nodes[leader].outside.records.len();
+        let logged = |world: &World| world.nodes[leader].env.records.len();
         let before = logged(&world);
         for entries in 1..=10 {
             world.ask_and_settle(leader, &["xadd", "s", "*", "f", "v"]);
@@ -40,7 +40,7 @@ fn one_entry_of_a_stream_is_tried_for_one_reader_of_each_group() {
 }
 
 #[test]
-fn who_comes_while_another_one_is_called_is_not_sent_away_empty() {
+fn a_client_that_comes_while_another_one_is_called_is_not_sent_away_empty() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     world.ask_and_settle(leader, &["xgroup", "create", "s", "g", "$", "mkstream"]);
@@ -61,8 +61,8 @@ fn who_comes_while_another_one_is_called_is_not_sent_away_empty() {
     world.pass(HEARTBEAT);
     world.ask_and_settle(leader, &["xadd", "s", "*", "f", "v"]);
     let comes = world.ask_and_settle(leader, &call);
-    // Its time is over before the other one is given up.
-    world.nodes[leader].inputs.leaves.push(Leave {
+    // This client times out before the other one's wake-up expires.
+    world.nodes[leader].inputs.cancellations.push(Cancellation {
         ticket: Ticket(comes),
         is_gone: false,
     });

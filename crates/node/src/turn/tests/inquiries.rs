@@ -1,14 +1,14 @@
 //! The outcomes that a node learns by asking a leader.
 
-use commands::Reply;
-use commands::cross::Halt;
+use engine::Reply;
+use engine::cross::Halt;
 use shard::Refusal;
 
-use super::world::{At, HEARTBEAT, PATIENCE, World, commands_of, node_id};
+use super::world::{At, HEARTBEAT, REQUEST_TIMEOUT, World, commands_of, node_id};
 use crate::Order;
 
 /// The node without a replica.
-const GUEST: At = 3;
+const REMOTE: At = 3;
 const CALLS: &[&[&str]] = &[
     &["get", "n"],
     &["incr", "n"],
@@ -25,9 +25,9 @@ fn four() -> (World, At) {
 
 fn report(world: &mut World, leader: At) {
     let status = world.nodes[leader].turn.status().unwrap();
-    world.order(GUEST, Order::Progress(status.term, status.commit));
+    world.order(REMOTE, Order::Progress(status.term, status.commit));
     world.order(
-        GUEST,
+        REMOTE,
         Order::Hint {
             leader: Some(node_id(leader)),
         },
@@ -62,8 +62,8 @@ fn assert_ran_once(world: &World, write: u64, leader: At) {
 #[test]
 fn the_next_leader_has_the_replies_up_to_the_last_write() {
     let (mut world, leader) = four();
-    world.swallowed.insert((leader, GUEST));
-    let write = world.ask(GUEST, CALLS);
+    world.swallowed.insert((leader, REMOTE));
+    let write = world.ask(REMOTE, CALLS);
     world.settle();
     let next = fail_over(&mut world, leader);
     assert_ran_once(&world, write, next);
@@ -74,7 +74,7 @@ fn the_next_leader_has_the_replies_up_to_the_last_write() {
 fn a_write_that_the_next_leader_lacks_is_sent_again() {
     let (mut world, leader) = four();
     world.swallowed.extend((0..4).map(|to| (leader, to)));
-    let write = world.ask(GUEST, CALLS);
+    let write = world.ask(REMOTE, CALLS);
     world.settle();
     let next = fail_over(&mut world, leader);
     assert_ran_once(&world, write, next);
@@ -83,11 +83,11 @@ fn a_write_that_the_next_leader_lacks_is_sent_again() {
 #[test]
 fn a_popped_element_comes_from_the_next_leader() {
     let (mut world, leader) = four();
-    let pop = world.ask(GUEST, &[&["blpop", "q", "0"]]);
+    let pop = world.ask(REMOTE, &[&["blpop", "q", "0"]]);
     world.settle();
     world.ask(leader, &[&["rpush", "q", "1", "2"]]);
-    world.until_accepted(GUEST, leader);
-    world.swallowed.insert((leader, GUEST));
+    world.until_accepted(REMOTE, leader);
+    world.swallowed.insert((leader, REMOTE));
     world.settle();
     fail_over(&mut world, leader);
     assert_eq!(
@@ -100,7 +100,11 @@ fn a_popped_element_comes_from_the_next_leader() {
 fn a_leader_that_stays_refuses_a_write_that_arrives_after_its_inquiry() {
     for has_replica in [false, true] {
         let (mut world, leader) = four();
-        let origin = if has_replica { world.follower() } else { GUEST };
+        let origin = if has_replica {
+            world.follower()
+        } else {
+            REMOTE
+        };
         let write = world.ask(origin, CALLS);
         world.turn(origin);
         let late = world.mail.pop_back().unwrap();
@@ -108,7 +112,7 @@ fn a_leader_that_stays_refuses_a_write_that_arrives_after_its_inquiry() {
         world.connect(origin, leader);
         world.until("an answer", |world| world.answer(write).is_some());
         world.mail.push_back(late);
-        world.pass(PATIENCE);
+        world.pass(REQUEST_TIMEOUT);
         assert_ran_once(&world, write, leader);
     }
 }
@@ -117,11 +121,11 @@ fn a_leader_that_stays_refuses_a_write_that_arrives_after_its_inquiry() {
 fn a_leader_that_may_have_skipped_the_entry_leaves_it_uncertain() {
     let (mut world, leader) = four();
     // That is before the snapshot with which the replicas began.
-    world.order(GUEST, Order::Progress(0, 0));
-    let write = world.ask(GUEST, CALLS);
-    world.turn(GUEST);
+    world.order(REMOTE, Order::Progress(0, 0));
+    let write = world.ask(REMOTE, CALLS);
+    world.turn(REMOTE);
     let next = fail_over(&mut world, leader);
-    world.pass(2 * PATIENCE);
+    world.pass(2 * REQUEST_TIMEOUT);
     assert_eq!(
         (world.refusal(write), world.number(next, "n")),
         (Refusal::Uncertain, 0)
@@ -132,7 +136,7 @@ fn a_leader_that_may_have_skipped_the_entry_leaves_it_uncertain() {
 fn a_pop_outlasts_a_partition_of_its_node() {
     for role in 0..3 {
         let (mut world, leader) = four();
-        let origin = [leader, world.follower(), GUEST][role];
+        let origin = [leader, world.follower(), REMOTE][role];
         world.ask(leader, &[&["rpush", "q", "1", "2"]]);
         world.pass(HEARTBEAT);
         let mut commands = commands_of(&[&["lpop", "q"]]);
@@ -145,7 +149,7 @@ fn a_pop_outlasts_a_partition_of_its_node() {
         let pop = world.submit(origin, commands);
         world.pass(HEARTBEAT);
         world.isolate(origin);
-        world.pass(10 * PATIENCE);
+        world.pass(10 * REQUEST_TIMEOUT);
         assert_eq!(world.refusal(set), Refusal::Uncertain);
         world.swallowed.clear();
         others.for_each(|other| world.connect(origin, other));

@@ -1,9 +1,9 @@
-//! What happens to requests while leadership moves.
+//! Requests during a leadership transfer.
 
-use commands::Reply;
+use engine::Reply;
 use shard::{Confirmation, HangUp, Refusal};
 
-use super::world::{ELECTION, HEARTBEAT, PATIENCE, World, commands_of, node_id, replica_id};
+use super::world::{ELECTION, HEARTBEAT, REQUEST_TIMEOUT, World, commands_of, node_id, replica_id};
 use crate::Order;
 
 #[test]
@@ -26,7 +26,7 @@ fn a_planned_stop_costs_no_request() {
 #[test]
 fn leadership_goes_to_one_that_is_there() {
     let (mut world, leader) = World::led(3, 3);
-    // Of equals the first would be chosen.
+    // Among equal candidates, the first would be chosen.
     let away = world.follower();
     world.isolate(away);
     world.pass(2 * ELECTION);
@@ -65,7 +65,7 @@ fn who_stops_and_has_no_successor_serves_on() {
 fn a_hand_over_that_fails_only_delays() {
     let (mut world, leader) = World::led(3, 3);
     let others: Vec<usize> = (0..3).filter(|at| *at != leader).collect();
-    // The one that is to lead hears nothing.
+    // The intended successor receives no messages.
     world.swallowed.insert((leader, others[0]));
     world.order(leader, Order::Lead(replica_id(others[0])));
     let write = world.ask(leader, &[&["incr", "n"]]);
@@ -196,11 +196,11 @@ fn a_write_that_another_leaders_entry_replaced_is_done_once_by_the_next() {
 }
 
 #[test]
-fn a_write_that_nobody_can_tell_about_is_uncertain() {
+fn a_write_with_an_unknown_outcome_is_uncertain() {
     let (mut world, leader) = World::led(3, 3);
     world.isolate(leader);
     let write = world.ask(leader, &[&["incr", "n"]]);
-    world.pass(PATIENCE + 4 * ELECTION);
+    world.pass(REQUEST_TIMEOUT + 4 * ELECTION);
     assert_eq!(world.refusal(write), Refusal::Uncertain);
 }
 
@@ -224,7 +224,7 @@ fn after_a_pause_in_a_hand_over_that_came_to_nothing_requests_are_taken() {
     world.swallowed.insert((leader, to));
     world.order(leader, Order::Lead(replica_id(to)));
     world.settle();
-    // Time passes, and no tick tells of it before there is a request.
+    // Time passes without a tick before the next request.
     world.now += 3 * ELECTION;
     let write = world.ask(leader, &[&["set", "k", "v"]]);
     world.settle();

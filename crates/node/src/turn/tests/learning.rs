@@ -1,10 +1,10 @@
-//! What a node learns from its own log of the writes that it forwarded, where the leader says nothing of them.
+//! A node determines the outcome of forwarded writes from its own log when the leader does not respond.
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
-use super::world::{At, HEARTBEAT, PATIENCE, World, node_id, replica_id};
-use crate::wire::Parcel;
+use super::world::{At, HEARTBEAT, REQUEST_TIMEOUT, World, node_id, replica_id};
+use crate::wire::Envelope;
 use crate::{FromPeer, Order};
 
 /// Three nodes with replicas, one that leads, one that forwards and one more.
@@ -14,7 +14,7 @@ fn three() -> (World, At, At, At) {
     (world, leader, follower, 3 - leader - follower)
 }
 
-/// The same write on its way to the leader, which has it, and whose answers do not come back.
+/// A write that has reached the leader, whose responses are lost.
 fn taken_in_silence() -> (World, At, At, u64) {
     let (mut world, leader, follower, _) = three();
     let write = world.ask(follower, &[&["get", "n"], &["incr", "n"], &["get", "n"]]);
@@ -53,7 +53,7 @@ fn a_write_that_a_lost_leader_did_not_take_goes_to_the_next_one() {
     assert_incremented_once(&world, write);
     world.connect(leader, follower);
     world.connect(leader, other);
-    world.pass(2 * PATIENCE);
+    world.pass(2 * REQUEST_TIMEOUT);
     for at in 0..3 {
         assert_eq!(world.number(at, "n"), 1);
     }
@@ -73,7 +73,7 @@ fn a_write_that_only_a_lost_leader_has_goes_to_the_next_one() {
     world.swallowed.clear();
     world.connect(leader, follower);
     world.connect(leader, other);
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     assert_eq!(world.number(leader, "n"), 1);
 }
 
@@ -83,13 +83,13 @@ fn no_leader_of_a_later_term_takes_what_its_node_may_have_given_up() {
     let write = world.ask(follower, &[&["incr", "n"]]);
     world.turn(follower);
     let (from, late) = world.mail.pop_back().unwrap();
-    // It is on its way for so long that another led, and now this one leads again.
+    // The write is in flight for so long that another node has led meanwhile, and now the first one leads again.
     world.isolate(leader);
     world.until("an answer", |world| world.answer(write).is_some());
     for other in (0..3).filter(|other| *other != leader) {
         world.connect(leader, other);
     }
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     let next = world.leaders()[0];
     world.order(next, Order::Lead(replica_id(leader)));
     world.until("it leads again", |world| world.leaders() == [leader]);
@@ -104,11 +104,11 @@ fn a_leader_that_is_ahead_of_the_log_here_is_asked_again() {
     let (mut world, leader, follower, _) = three();
     let write = world.ask(follower, &[&["incr", "n"]]);
     world.turn(follower);
-    let (_, parcel) = world.mail.pop_back().unwrap();
-    // As a leader answers that has a later term than the write allows.
+    let (_, envelope) = world.mail.pop_back().unwrap();
+    // This is the refusal of a leader whose term is later than the write allows.
     let refused = FromPeer::Forwarded {
         from: node_id(leader),
-        id: parcel.forwards.start,
+        id: envelope.forwards.start,
         outcome: Err(Refusal::NotLeader {
             leader: Some(node_id(leader)),
         }),
@@ -125,9 +125,9 @@ fn without_its_replica_a_node_does_not_learn_what_became_of_a_write() {
     let replica = replica_id(follower);
     world.order(follower, Order::Destroy { replica });
     world.isolate(leader);
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     assert_eq!(world.answer(write), None);
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     assert_eq!(world.refusal(write), Refusal::Uncertain);
 }
 
@@ -140,7 +140,7 @@ fn an_element_that_was_popped_for_somebody_reaches_him_though_the_leader_is_gone
     world.until_accepted(follower, leader);
     while world.deliver() {}
     world.turn(leader);
-    // The entry with the pop leaves, what came of it does not.
+    // The entry with the pop is replicated, but its response is lost.
     while world.deliver() {}
     world.swallowed.insert((leader, follower));
     world.settle();
@@ -161,7 +161,7 @@ fn a_reply_that_was_lost_with_the_connection_comes_from_the_log() {
     world.settle();
     world.swallowed.clear();
     world.connect(leader, follower);
-    let until = world.now + 2 * PATIENCE;
+    let until = world.now + 2 * REQUEST_TIMEOUT;
     while world.now < until {
         let from = node_id(leader);
         let inputs = &mut world.nodes[follower].inputs;
@@ -191,7 +191,7 @@ fn a_write_that_met_the_old_leader_during_an_election_goes_to_the_next_one() {
         for at in [other, follower] {
             world.nodes[at].inputs.tick = world.mail.is_empty();
             world.turn(at);
-            world.nodes[at].outside.sync();
+            world.nodes[at].env.sync();
         }
     }
     assert_eq!(world.nodes[follower].turn.leader(), None);
@@ -200,11 +200,11 @@ fn a_write_that_met_the_old_leader_during_an_election_goes_to_the_next_one() {
     world.order(follower, Order::Hint { leader: leader_id });
     let write = world.ask(follower, &[&["incr", "n"]]);
     world.turn(follower);
-    let is_of_write = |(_, parcel): &(At, Parcel)| !parcel.forwards.is_empty();
+    let is_of_write = |(_, envelope): &(At, Envelope)| !envelope.forwards.is_empty();
     let at = world.mail.iter().position(is_of_write).unwrap();
-    let (_, parcel) = world.mail.remove(at).unwrap();
-    assert_eq!(parcel.to, node_id(leader));
-    world.mail.push_front((follower, parcel));
+    let (_, envelope) = world.mail.remove(at).unwrap();
+    assert_eq!(envelope.to, node_id(leader));
+    world.mail.push_front((follower, envelope));
     world.deliver();
     let last = |world: &World| world.nodes[leader].turn.shard().unwrap().last_index();
     let before = last(&world);
@@ -215,6 +215,6 @@ fn a_write_that_met_the_old_leader_during_an_election_goes_to_the_next_one() {
     assert_eq!(world.replies(write), [Reply::ONE]);
     world.connect(leader, follower);
     world.connect(leader, other);
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     assert_eq!(world.number(leader, "n"), 1);
 }

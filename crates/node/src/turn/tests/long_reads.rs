@@ -1,12 +1,12 @@
-//! Reads that run elsewhere, for long.
+//! Long reads, which run as jobs.
 
-use commands::Reply;
+use engine::Reply;
 use shard::Job;
 
-use super::world::{At, ELECTION, PATIENCE, World, replica_id};
+use super::world::{At, ELECTION, REQUEST_TIMEOUT, World, replica_id};
 use crate::Order;
 
-/// Three nodes on which every read is a long one; who leads, and who does not.
+/// Three nodes on which every read is a long one. Also returns the leader and a follower.
 fn world() -> (World, At, At) {
     let (mut world, leader) = World::led(3, 3);
     for node in &mut world.nodes {
@@ -22,10 +22,10 @@ fn under_way(world: &mut World, at: At) -> Job {
     reads.expect("reads are under way")
 }
 
-/// They are done.
+/// Finishes the long reads.
 fn finish(world: &mut World, at: At, reads: Job) {
     let node = &mut world.nodes[at];
-    node.inputs.job = Some(reads.run(&mut node.outside.keyspace));
+    node.inputs.job = Some(reads.run(&mut node.env.keyspace));
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn a_replica_stays_until_they_are_done() {
     let reads = under_way(&mut world, leader);
     let replica = replica_id(leader);
     world.order(leader, Order::Destroy { replica });
-    world.pass(PATIENCE);
+    world.pass(REQUEST_TIMEOUT);
     assert!(world.nodes[leader].turn.shard().is_some());
     finish(&mut world, leader, reads);
     world.settle();
@@ -125,7 +125,7 @@ fn a_look_at_the_locks_does_not_wait_for_them() {
     world.ask(leader, &[&["get", "n"]]);
     world.settle();
     let _reads = under_way(&mut world, leader);
-    let holding = &commands::cross::protocol::HOLDING;
+    let holding = &engine::cross::protocol::HOLDING;
     let commands = shard::Commands::at_once(holding, base::Db::default(), &[b"holding", b""]);
     let look = world.submit(leader, commands);
     world.settle();

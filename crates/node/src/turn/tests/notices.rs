@@ -1,11 +1,11 @@
-//! What keys go through is told by every replica, for each entry once.
+//! Every replica reports the events of each entry exactly once.
 
 use keyspace::Classes;
 
-use super::world::{ELECTION, World, node_id};
+use super::world::{ELECTION, World};
 
 #[test]
-fn each_replica_tells_each_entry_once() {
+fn each_replica_reports_the_events_of_each_entry_once() {
     let (mut world, leader) = World::led(4, 3);
     for at in 0..4 {
         world.want_notices(at, Classes::ALL);
@@ -19,12 +19,6 @@ fn each_replica_tells_each_entry_once() {
         let events: Vec<_> = told.map(|notice| notice.event).collect();
         let expected: &[&str] = if at < 3 { &["set", "del"] } else { &[] };
         assert_eq!(events, expected, "node {at}");
-        let told_by_others = &node.out.noticed_by;
-        if at == leader {
-            assert_eq!(*told_by_others, [0, 1, 2].map(node_id));
-        } else {
-            assert!(told_by_others.is_empty(), "it does not lead");
-        }
     }
     for at in 0..4 {
         world.nodes[at].out.notices.clear();

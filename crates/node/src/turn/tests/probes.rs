@@ -1,7 +1,7 @@
 //! The probes of commands that block on several shards: one element wakes one of them, in arrival order.
 
 use base::Db;
-use commands::blocking::{Probe, READY};
+use engine::blocking::{Probe, READY};
 use keyspace::Kind;
 use shard::{Commands, Request, Ticket};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use commands::cross::Halt;
+use engine::cross::Halt;
 
 use super::world::{At, World, commands_of, node_id};
 use crate::NodeMemory;
@@ -42,7 +42,7 @@ fn add(world: &mut World, at: At, key: &str, mib: usize) {
 #[test]
 fn free_memory_falls_with_each_write_between_two_ticks() {
     let (mut world, at) = limited();
-    let free_mib = |world: &World| world.nodes[at].outside.keyspace().free_memory() / MIB;
+    let free_mib = |world: &World| world.nodes[at].env.keyspace().free_memory() / MIB;
     assert_eq!(free_mib(&world), 167);
     add(&mut world, at, "a", 20);
     assert_eq!(free_mib(&world), 147);
@@ -88,7 +88,7 @@ fn a_read_that_exceeds_its_allowance_halts_with_the_writes_behind_it() {
     ] {
         assert_eq!(first_halt(&mut world, at, &calls), halt, "{calls:.40}");
     }
-    let state = world.nodes[at].outside.keyspace();
+    let state = world.nodes[at].env.keyspace();
     assert_eq!(state.len(base::Db::default()), 5, "nothing was deleted");
 }
 

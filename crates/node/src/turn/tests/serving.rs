@@ -1,6 +1,6 @@
-//! What those get who wait, where a key is named twice or holds something else, or where one wait leads to another.
+//! Replies to blocking commands whose key is named twice or has another type, or that serve another blocked client.
 
-use commands::Reply;
+use engine::Reply;
 
 use super::waiting::read;
 use super::world::{At, World};
@@ -28,7 +28,7 @@ fn a_stream_that_is_named_twice_is_read_from_the_earlier_id_as_well() {
 }
 
 #[test]
-fn who_reads_a_stream_passes_over_another_type() {
+fn a_client_that_reads_a_stream_passes_over_another_type() {
     let (mut world, leader) = World::led(3, 3);
     for at in [leader, world.follower()] {
         let reader = world.call(at, "xread block 0 streams s 0-0");

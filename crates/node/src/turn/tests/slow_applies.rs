@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use commands::Reply;
-use commands::cross::Halt;
+use engine::Reply;
+use engine::cross::Halt;
 use keyspace::Classes;
 
-use super::world::{At, ELECTION, PATIENCE, World};
+use super::world::{At, ELECTION, REQUEST_TIMEOUT, World};
 use crate::turn::{BusyThreshold, Order};
 
 const SLOW: &[&str] = &[
@@ -30,7 +30,7 @@ fn world() -> (World, At, At) {
 fn finish(world: &mut World, at: At) {
     let node = &mut world.nodes[at];
     let job = node.out.job.take().expect("a job is outstanding");
-    node.inputs.job = Some(job.run(&mut node.outside.keyspace));
+    node.inputs.job = Some(job.run(&mut node.env.keyspace));
     world.settle();
 }
 
@@ -45,7 +45,7 @@ fn clients_wait_and_the_leader_stays() {
     assert!(world.nodes.iter().all(|node| node.turn.is_applying()));
     let reads = [leader, follower].map(|at| world.ask(at, &[&["get", "n"]]));
     let writes = [leader, follower].map(|at| world.ask(at, &[&["set", "k", "1"]]));
-    world.pass(10 * PATIENCE);
+    world.pass(10 * REQUEST_TIMEOUT);
     assert!(world.nodes.iter().all(|node| node.answers.is_empty()));
     // The followers are still applying, and append all the same.
     finish(&mut world, leader);
@@ -66,16 +66,16 @@ fn a_leader_reads_nothing_older_than_its_followers_have() {
     world.turn(leader);
     world.ask(leader, &[&["set", "k", &"v".repeat(200)], &["incr", "n"]]);
     world.pass(ELECTION);
-    assert_eq!(world.nodes[follower].outside.keyspace.position, None);
+    assert_eq!(world.nodes[follower].env.keyspace.position, None);
     finish(&mut world, follower);
     assert_eq!(world.number(follower, "n"), 3);
     // A snapshot keeps the leader between the two entries.
-    world.nodes[leader].outside.is_keyspace_wanted = true;
+    world.nodes[leader].env.is_keyspace_wanted = true;
     finish(&mut world, leader);
     let read = world.ask(leader, &[&["get", "n"]]);
     world.settle();
     assert_eq!((world.number(leader, "n"), world.answer(read)), (2, None));
-    world.nodes[leader].outside.is_keyspace_wanted = false;
+    world.nodes[leader].env.is_keyspace_wanted = false;
     world.settle();
     assert_eq!(world.replies(read), [Reply::Bulk(b"3".into())]);
 }
@@ -95,11 +95,11 @@ fn snapshots_and_reads_go_between_two_jobs() {
     world.settle();
     world.ask(leader, &[SLOW]);
     let read = world.ask(leader, &[&["get", "n"]]);
-    world.nodes[leader].outside.is_keyspace_wanted = true;
+    world.nodes[leader].env.is_keyspace_wanted = true;
     finish(&mut world, leader);
     assert_eq!(world.replies(read), [Reply::Bulk(b"2".into())]);
     assert!(!world.nodes[leader].turn.is_applying());
-    world.nodes[leader].outside.is_keyspace_wanted = false;
+    world.nodes[leader].env.is_keyspace_wanted = false;
     world.settle();
     assert!(world.nodes[leader].turn.is_applying());
 }
@@ -110,7 +110,7 @@ fn a_failover_during_a_job_loses_no_reply() {
     let slow = world.ask(follower, &[SLOW, &["get", "n"]]);
     world.pass(ELECTION);
     world.isolate(leader);
-    world.pass(10 * PATIENCE);
+    world.pass(10 * REQUEST_TIMEOUT);
     assert!(matches!(world.leaders()[..], [new] if new != leader));
     finish(&mut world, follower);
     assert_eq!(
@@ -149,8 +149,8 @@ fn results_do_not_depend_on_where_an_entry_is_suspended() {
             "{replies:?}"
         );
         let (node, mut state) = (&mut world.nodes[at], Vec::new());
-        node.outside.keyspace.begin_snapshot();
-        while !node.outside.keyspace.snapshot_step(usize::MAX, &mut state) {}
+        node.env.keyspace.begin_snapshot();
+        while !node.env.keyspace.snapshot_step(usize::MAX, &mut state) {}
         (
             was_suspended,
             (replies, state, format!("{:?}", node.out.notices)),

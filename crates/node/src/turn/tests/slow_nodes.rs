@@ -3,7 +3,7 @@
 use super::world::{At, ELECTION, HEARTBEAT, World, node_id};
 use crate::{Order, Resource, SlowNodes, Slowness};
 
-/// Each node comes with whether it is sick.
+/// Each node is paired with whether it is sick.
 fn set_slow(world: &mut World, nodes: &[(At, bool)], unfit: &[At]) {
     let resource = Resource::Disk;
     let slow: SlowNodes = nodes
@@ -23,7 +23,7 @@ fn a_slow_leader_hands_over_to_the_best_of_a_better_majority_without_its_disk() 
     for (far, near) in [(1, 2), (2, 1)] {
         let (mut world, leader) = World::led(3, 3);
         let [far, near] = [far, near].map(|step| (leader + step) % 3);
-        world.nodes[leader].outside.is_held = true;
+        world.nodes[leader].env.is_held = true;
         set_slow(&mut world, &[(leader, false), (far, false)], &[]);
         world.pass(4 * ELECTION);
         assert_eq!(world.leaders(), [leader]);
@@ -69,5 +69,5 @@ fn a_read_does_not_time_out_while_its_leader_answers_others() {
         world.ask(3, &[&["get", "k"]]);
         world.tick();
     }
-    assert_eq!(world.replies(late), [commands::Reply::Null]);
+    assert_eq!(world.replies(late), [engine::Reply::Null]);
 }

@@ -1,6 +1,6 @@
 //! A node alone: the only voter leads.
 
-use commands::Reply;
+use engine::Reply;
 use shard::Refusal;
 
 use super::world::World;
@@ -24,28 +24,28 @@ fn writes_and_reads_are_answered() {
 }
 
 #[test]
-fn a_write_asks_the_time_once_and_news_of_the_log_never() {
+fn a_write_reads_the_clock_once_and_a_log_event_never() {
     let mut world = alone();
-    let outside = |world: &World| {
-        let outside = &world.nodes[0].outside;
-        (outside.clock_reads, outside.drawn)
+    let env = |world: &World| {
+        let env = &world.nodes[0].env;
+        (env.clock_reads, env.drawn)
     };
-    let before = outside(&world);
+    let before = env(&world);
     world.ask(0, &[&["incr", "n"]]);
     world.ask(0, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.number(0, "n"), 2);
-    assert_eq!(outside(&world), (before.0 + 1, before.1 + 1));
+    assert_eq!(env(&world), (before.0 + 1, before.1 + 1));
 }
 
 #[test]
 fn requests_wait_while_the_log_is_congested() {
     let mut world = alone();
-    world.nodes[0].outside.is_congested = true;
+    world.nodes[0].env.is_congested = true;
     let write = world.ask(0, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.answer(write), None);
-    world.nodes[0].outside.is_congested = false;
+    world.nodes[0].env.is_congested = false;
     world.settle();
     assert!(world.answer(write).is_some());
 }
@@ -53,14 +53,14 @@ fn requests_wait_while_the_log_is_congested() {
 #[test]
 fn what_waits_at_a_congested_log_has_a_limit() {
     let mut world = alone();
-    world.nodes[0].outside.is_congested = true;
+    world.nodes[0].env.is_congested = true;
     let large = "v".repeat(9_000);
     let asked: Vec<u64> = (0..4)
         .map(|_| world.ask(0, &[&["set", "k", &large]]))
         .collect();
     world.settle();
     assert_eq!(world.refusal(asked[3]), Refusal::Busy);
-    world.nodes[0].outside.is_congested = false;
+    world.nodes[0].env.is_congested = false;
     world.settle();
     for ticket in &asked[..3] {
         assert_eq!(world.replies(*ticket), [Reply::Ok]);
@@ -68,27 +68,27 @@ fn what_waits_at_a_congested_log_has_a_limit() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_answers_reads_until_there_is_room() {
+fn a_full_disk_refuses_writes_and_answers_reads_until_there_is_space() {
     let mut world = alone();
-    world.nodes[0].outside.has_no_room = true;
+    world.nodes[0].env.has_no_space = true;
     let write = world.ask(0, &[&["incr", "n"]]);
     let read = world.ask(0, &[&["get", "n"]]);
     world.settle();
     assert_eq!(world.refusal(write), Refusal::DiskFull);
     assert_eq!(world.replies(read), [Reply::Null]);
-    world.nodes[0].outside.has_no_room = false;
+    world.nodes[0].env.has_no_space = false;
     let write = world.ask(0, &[&["incr", "n"]]);
     world.settle();
     assert_eq!(world.replies(write), [Reply::ONE]);
 }
 
 #[test]
-fn the_last_room_on_a_full_disk_is_for_what_frees() {
+fn the_last_space_on_a_full_disk_is_for_what_frees() {
     let mut world = alone();
     let before = world.ask(0, &[&["set", "k", "v"], &["incr", "n"]]);
     world.settle();
     assert!(world.answer(before).is_some());
-    world.nodes[0].outside.room = Some(10_000);
+    world.nodes[0].env.room = Some(10_000);
     let grows = world.ask(0, &[&["set", "k", "w"]]);
     let does_both = world.ask(0, &[&["del", "n"], &["set", "k", "w"]]);
     let frees = world.ask(0, &[&["del", "k"], &["get", "n"]]);
@@ -96,17 +96,17 @@ fn the_last_room_on_a_full_disk_is_for_what_frees() {
     assert_eq!(world.refusal(grows), Refusal::DiskFull);
     assert_eq!(world.refusal(does_both), Refusal::DiskFull);
     assert_eq!(world.replies(frees), [Reply::ONE, Reply::bulk(b"1")]);
-    world.nodes[0].outside.room = Some(0);
+    world.nodes[0].env.room = Some(0);
     let late = world.ask(0, &[&["del", "n"]]);
     world.settle();
     assert_eq!(world.refusal(late), Refusal::DiskFull);
 }
 
 #[test]
-fn one_write_that_has_no_room_is_refused_alone() {
+fn one_write_that_has_no_space_is_refused_alone() {
     let mut world = alone();
     world.settle();
-    world.nodes[0].outside.room = Some(1 << 20);
+    world.nodes[0].env.room = Some(1 << 20);
     let last = |world: &World| world.nodes[0].turn.shard().unwrap().last_index();
     let before = last(&world);
     let large = "v".repeat(2 << 20);

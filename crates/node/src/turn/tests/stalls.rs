@@ -3,7 +3,7 @@
 use super::world::{At, ELECTION, HEARTBEAT, World, node_id};
 use crate::FromPeer;
 
-/// For four election timeouts, that node takes no turn and only reports its stall.
+/// For four election timeouts, that node runs no turn and only reports its stall.
 fn stall(world: &mut World, stalled: At, leads: bool) {
     let (until, from) = (world.now + 4 * ELECTION, node_id(stalled));
     while world.now < until {

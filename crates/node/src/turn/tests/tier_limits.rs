@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use base::{Db, Format, Incarnation, ShardId};
+use base::{Db, Incarnation, ShardId};
+use cluster_map::{NodeStatus, ShardTiers, TierDisk};
 use keyspace::ShardState;
 use keyspace::tier::testing::MemoryStore;
-use meta::{NodeStatus, ShardTiers, TierDisk};
 
 use super::world::{At, ELECTION, World, node_id};
 use crate::NodeMemory;
@@ -38,11 +38,7 @@ fn disk(limit: usize, is_full: bool) -> TierDisk {
 
 impl Cluster {
     fn new(disks: [Option<usize>; 3], settings: &[(&str, &str)]) -> Cluster {
-        Cluster::in_format(Format::LATEST, disks, settings)
-    }
-
-    fn in_format(format: Format, disks: [Option<usize>; 3], settings: &[(&str, &str)]) -> Cluster {
-        let mut world = World::in_format(format, 3, 3);
+        let mut world = World::new(3, 3);
         let leader = world.elect();
         let at = [0, 1, 2].map(|it| (leader + it) % 3);
         let settings = Vec::from_iter(settings.iter().map(|it| (it.0, Some(it.1.as_bytes()))));
@@ -51,14 +47,14 @@ impl Cluster {
             memory.note_limit(node_id(at[role]), PROCESS);
             if let Some(limit) = disks[role] {
                 memory.note_disk(disk(limit, false));
-                MemoryStore::attach(&mut node.outside.keyspace);
+                MemoryStore::attach(&mut node.env.keyspace);
             }
-            node.outside.keyspace.change_settings(&settings).unwrap();
+            node.env.keyspace.change_settings(&settings).unwrap();
             node.turn.config.forward_limit_bytes = usize::MAX / 4;
             node.turn.share_memory(Arc::clone(&memory));
             memory
         });
-        let spills = [format == Format::LATEST; 3];
+        let spills = [true; 3];
         let mut cluster = Cluster {
             world,
             at,
@@ -77,7 +73,7 @@ impl Cluster {
         let mut statuses = Vec::new();
         for (role, memory) in self.memory.iter().enumerate() {
             let node = &mut self.world.nodes[self.at[role]];
-            let state = &mut node.outside.keyspace;
+            let state = &mut node.env.keyspace;
             if self.spills[role] && state.memory_used() > memory.spill_target_bytes() {
                 state.relieve().unwrap();
             }
@@ -158,7 +154,7 @@ impl Cluster {
     }
 
     fn state(&self, role: usize) -> &ShardState {
-        &self.world.nodes[self.at[role]].outside.keyspace
+        &self.world.nodes[self.at[role]].env.keyspace
     }
 
     /// The MiB of data, once all replicas have the same.
@@ -173,7 +169,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_smallest_disk_refuses_growth_even_while_it_is_down_and_deletes_make_room() {
+fn the_smallest_disk_refuses_growth_even_while_it_is_down_and_deletes_make_space() {
     let mut cluster = Cluster::new([LARGE_DISK, LARGE_DISK, Some(16 * MIB)], &[]);
     cluster.reports[2] = false;
     assert!(cluster.fill(20, false).unwrap().contains("disk_limit"));
@@ -256,9 +252,6 @@ fn a_node_without_tiering_bounds_the_data_whoever_leads() {
         assert!(cluster.fill(8, false).unwrap().contains("memory_guard"));
         assert_eq!(cluster.data_mib(), 4);
     }
-    let mut older = Cluster::in_format(Format::V3, [LARGE_DISK; 3], &[]);
-    assert!(older.fill(8, false).unwrap().contains("memory_guard"));
-    assert_eq!(older.data_mib(), 2);
 }
 
 #[test]

@@ -1,13 +1,13 @@
-//! Commands that wait for a key: who is served, in which order, and what becomes of them when things go wrong.
+//! Blocking commands: the order in which clients are served, and their behaviour under faults.
 
 use std::time::Duration;
 
-use commands::Reply;
+use engine::Reply;
 use shard::{Refusal, Ticket};
 
-use super::world::{At, HEARTBEAT, PATIENCE, World, node_id};
-use crate::turn::waits::CALL_PATIENCE;
-use crate::{FromPeer, Leave, Order};
+use super::world::{At, HEARTBEAT, REQUEST_TIMEOUT, World, node_id};
+use crate::turn::waits::WAKE_UP_TIMEOUT;
+use crate::{Cancellation, FromPeer, Order};
 
 /// The reply to a pop of one element.
 fn popped(key: &str, element: &str) -> [Reply<'static>; 1] {
@@ -24,19 +24,22 @@ impl World {
 
     fn leave(&mut self, at: At, ticket: u64, is_gone: bool) {
         let ticket = Ticket(ticket);
-        self.nodes[at].inputs.leaves.push(Leave { ticket, is_gone });
+        self.nodes[at]
+            .inputs
+            .cancellations
+            .push(Cancellation { ticket, is_gone });
         self.settle();
     }
 
     fn hold_syncs(&mut self, held: bool) {
         for node in &mut self.nodes {
-            node.outside.is_held = held;
+            node.env.is_held = held;
         }
     }
 
     #[track_caller]
     fn assert_left(&self, key: &str, elements: &[&str]) {
-        let keyspace = self.nodes[self.leaders()[0]].outside.keyspace();
+        let keyspace = self.nodes[self.leaders()[0]].env.keyspace();
         let list = keyspace.list(base::Db::default(), key.as_bytes(), keyspace.stamp());
         let mut left = Vec::new();
         if let Some(list) = list.unwrap() {
@@ -49,7 +52,7 @@ impl World {
 }
 
 #[test]
-fn who_came_first_is_served_first_on_whichever_node_it_is() {
+fn blocked_clients_of_all_nodes_are_served_in_arrival_order() {
     let (mut world, leader) = World::led(4, 3);
     let nodes = [3, leader, 0, 1, 2, 3, leader];
     let waiting: Vec<u64> = nodes
@@ -123,41 +126,41 @@ fn nothing_is_taken_for_who_has_left() {
 }
 
 #[test]
-fn who_leaves_when_it_is_called_passes_it_on() {
+fn a_cancelled_wake_up_serves_the_next_client() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let first = world.ask_and_settle(follower, &["blpop", "q", "0"]);
     let second = world.ask_and_settle(leader, &["blpop", "q", "0"]);
-    // The push and the leave cross each other.
+    // The push and the cancellation cross each other.
     world.ask(leader, &[&["rpush", "q", "1"]]);
     let ticket = Ticket(first);
     let is_gone = true;
     world.nodes[follower]
         .inputs
-        .leaves
-        .push(Leave { ticket, is_gone });
+        .cancellations
+        .push(Cancellation { ticket, is_gone });
     world.settle();
     assert_eq!(world.replies(second), popped("q", "1"));
 }
 
 #[test]
-fn who_had_gone_before_it_was_called_takes_nothing() {
+fn a_client_that_disconnected_before_its_wake_up_pops_nothing() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let pop = world.ask(follower, &[&["blpop", "q", "0"]]);
     world.turn(follower);
     let ticket = Ticket(pop);
     let is_gone = true;
-    let leaves = &mut world.nodes[follower].inputs.leaves;
-    leaves.push(Leave { ticket, is_gone });
+    let cancellations = &mut world.nodes[follower].inputs.cancellations;
+    cancellations.push(Cancellation { ticket, is_gone });
     while world.deliver() {}
     world.turn(leader);
-    // That it waits there, and that there is something for it now, come together.
+    // The message that the command is blocked arrives together with its wake-up.
     world.ask(leader, &[&["rpush", "q", "1"]]);
     for _ in 0..10 {
         for other in (0..3).filter(|other| *other != follower) {
             world.turn(other);
-            world.nodes[other].outside.sync();
+            world.nodes[other].env.sync();
         }
         while world.deliver() {}
     }
@@ -166,7 +169,7 @@ fn who_had_gone_before_it_was_called_takes_nothing() {
 }
 
 #[test]
-fn who_waits_goes_on_with_another_leader_in_its_order() {
+fn blocked_clients_move_to_a_new_leader_in_order() {
     let (mut world, leader) = World::led(4, 3);
     let nodes = [3, 3, leader, leader];
     let waiting: Vec<u64> = nodes
@@ -204,7 +207,67 @@ fn who_waits_goes_on_with_another_leader_in_its_order() {
 }
 
 #[test]
-fn a_node_that_says_nothing_when_it_is_called_holds_up_nobody_for_long() {
+fn a_command_that_a_former_leader_queues_late_moves_to_the_new_leader() {
+    let commands = [
+        ("blpop q 0", "rpush q 1"),
+        ("blmove q r left left 0", "rpush q 1"),
+        ("bzpopmin q 0", "zadd q 1 a"),
+        ("xread block 0 streams s 0", "xadd s 1-0 f v"),
+        ("xreadgroup group g c block 0 streams s >", "xadd s 1-0 f v"),
+    ];
+    let words = |call: &'static str| Vec::from_iter(call.split(' '));
+    // The client is on either follower, one of which becomes the leader, or on a node without a replica.
+    for (offset, (call, push)) in (1..=3).flat_map(|offset| commands.map(|it| (offset, it))) {
+        let (mut world, former) = World::led(4, 3);
+        let at = if offset < 3 { (former + offset) % 3 } else { 3 };
+        world.ask_and_settle(former, &words("xgroup create s g $ mkstream"));
+        world.ask_and_settle(former, &words("xgroup createconsumer s g c"));
+        let waiting = world.ask(at, &[&words(call)]);
+        world.turn(at);
+        while world.deliver() {}
+        world.turn(former);
+        // The leader hangs with its connections open, and its answer is delayed.
+        let mut delayed = std::mem::take(&mut world.mail);
+        delayed.retain(|(_, envelope)| envelope.to == node_id(at));
+        for other in 0..4 {
+            world.swallowed.extend([(former, other), (other, former)]);
+        }
+        // The answer arrives when the node knows the new leader, and has applied none of its entries.
+        let successor = |world: &World| world.leaders().into_iter().find(|it| *it != former);
+        let knows = |world: &World| {
+            let leader = successor(world).map(node_id);
+            leader.is_some() && (at == 3 || world.nodes[at].turn.leader() == leader)
+        };
+        while !knows(&world) {
+            if !world.deliver() {
+                world.now += HEARTBEAT / 2;
+                (world.nodes.iter_mut()).for_each(|node| node.inputs.tick = true);
+            }
+            for at in 0..4 {
+                world.nodes[at].env.sync();
+                world.turn(at);
+            }
+            assert!(world.now < Duration::from_secs(60), "no leader is elected");
+        }
+        let leader = successor(&world);
+        let hint = leader.map(node_id);
+        world.order(3, Order::Hint { leader: hint });
+        world.turn(3);
+        delayed.append(&mut world.mail);
+        world.mail = delayed;
+        world.settle();
+        world.ask_and_settle(leader.unwrap(), &words(push));
+        world.pass(HEARTBEAT);
+        assert!(
+            matches!(world.answer(waiting), Some(Ok(it)) if !it.is_empty()),
+            "{call} on node {at}: {:?}",
+            world.answer(waiting)
+        );
+    }
+}
+
+#[test]
+fn an_unanswered_wake_up_delays_other_clients_only_briefly() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let silent = world.ask_and_settle(follower, &["blpop", "q", "0"]);
@@ -212,7 +275,7 @@ fn a_node_that_says_nothing_when_it_is_called_holds_up_nobody_for_long() {
     world.swallowed.insert((follower, leader));
     world.ask_and_settle(leader, &["rpush", "q", "1"]);
     assert!(world.answer(next).is_none(), "it is the other one's turn");
-    world.pass(CALL_PATIENCE + HEARTBEAT);
+    world.pass(WAKE_UP_TIMEOUT + HEARTBEAT);
     assert_eq!(world.replies(next), popped("q", "1"));
     assert!(world.answer(silent).is_none());
 }
@@ -223,7 +286,7 @@ fn what_was_taken_for_a_connection_that_broke_is_uncertain_and_a_wait_is_not() {
     let taken = world.ask_and_settle(2, &["blpop", "q", "0"]);
     let waits = world.ask_and_settle(2, &["blpop", "p", "0"]);
     world.ask(leader, &[&["rpush", "q", "1"]]);
-    // The word that it is taken gets to the leader, the answer does not come back.
+    // The acceptance reaches the leader, but the response is lost.
     world.until_accepted(2, leader);
     world.swallowed.insert((leader, 2));
     world.settle();
@@ -242,7 +305,7 @@ fn what_was_taken_for_a_connection_that_broke_is_uncertain_and_a_wait_is_not() {
 }
 
 #[test]
-fn who_lost_the_connection_during_the_first_look_gets_what_comes_later() {
+fn a_client_that_lost_the_connection_during_the_first_look_gets_what_comes_later() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     world.ask_and_settle(leader, &["rpush", "q", "1"]);
@@ -262,7 +325,7 @@ fn who_lost_the_connection_during_the_first_look_gets_what_comes_later() {
 }
 
 #[test]
-fn who_has_waited_loses_nothing_by_asking_a_leader_that_goes_as_well() {
+fn a_client_that_has_waited_loses_nothing_by_asking_a_leader_that_goes_as_well() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     world.ask_and_settle(leader, &["xgroup", "create", "s", "g", "$", "mkstream"]);
@@ -271,7 +334,7 @@ fn who_has_waited_loses_nothing_by_asking_a_leader_that_goes_as_well() {
         let call: Vec<&str> = call.split(' ').collect();
         world.ask_and_settle(follower, &call)
     });
-    // Nodes have two connections. When one goes, those who wait ask anew over the other.
+    // Nodes have two connections. When one is lost, blocked commands are sent again over the other.
     world.disconnect(leader, follower);
     world.ask_and_settle(leader, &["rpush", "q", "1"]);
     world.ask_and_settle(leader, &["xadd", "s", "1-0", "f", "v"]);
@@ -290,7 +353,7 @@ fn who_has_waited_loses_nothing_by_asking_a_leader_that_goes_as_well() {
 }
 
 #[test]
-fn nobody_is_told_that_there_is_nothing_where_a_lost_leader_saw_something() {
+fn no_timeout_reply_if_a_lost_leader_saw_data() {
     // For a session on its node, and for one on another.
     for beside in [false, true] {
         let (mut world, leader) = World::led(3, 3);
@@ -301,7 +364,7 @@ fn nobody_is_told_that_there_is_nothing_where_a_lost_leader_saw_something() {
         while beside && world.deliver() {}
         world.isolate(leader);
         world.settle();
-        // Its time is over.
+        // The command times out.
         world.leave(at, pop, false);
         assert!(world.answer(pop).is_none());
         world.pass(Duration::from_secs(1));
@@ -315,7 +378,7 @@ fn nobody_is_told_that_there_is_nothing_where_a_lost_leader_saw_something() {
 }
 
 #[test]
-fn nobody_is_told_that_there_is_nothing_whom_a_lost_leader_has_called() {
+fn no_timeout_reply_after_the_wake_up_of_a_lost_leader() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let pop = world.ask_and_settle(follower, &["blpop", "q", "1"]);
@@ -342,7 +405,7 @@ fn a_pop_that_was_faster_leaves_who_waits_in_its_place() {
 }
 
 #[test]
-fn who_waits_beside_the_leader_is_served_before_anybody_can_look() {
+fn a_client_that_waits_beside_the_leader_is_served_before_anybody_can_look() {
     let (mut world, leader) = World::led(3, 3);
     for (from, to) in [("a", "b"), ("b", "c"), ("c", "a")] {
         world.ask_and_settle(leader, &["blmove", from, to, "left", "right", "0"]);
@@ -352,10 +415,10 @@ fn who_waits_beside_the_leader_is_served_before_anybody_can_look() {
         world.deliver();
         for at in 0..3 {
             world.turn(at);
-            world.nodes[at].outside.sync();
+            world.nodes[at].env.sync();
         }
     }
-    // All three have moved it on; nobody waits any longer.
+    // All three clients have moved the element on, and none is blocked.
     world.assert_left("a", &["1"]);
     world.assert_left("b", &[]);
     world.assert_left("c", &[]);
@@ -404,7 +467,7 @@ fn all_who_read_a_stream_get_what_is_new_and_those_of_a_group_share_it() {
     world.ask_and_settle(leader, &["xadd", "s", "3-0", "f", "v"]);
     assert_eq!(read(&world, ahead), ["3-0"]);
     assert_eq!(read(&world, consumers[1]), ["3-0"]);
-    // A reader of a group is told when there is nothing to wait for any more.
+    // A consumer group's reader gets an error when its stream is gone.
     world.ask_and_settle(leader, &["xgroup", "destroy", "s", "g"]);
     assert!(world.replies(last)[0].is_error());
     world.ask_and_settle(leader, &["xgroup", "create", "s", "g", "$"]);
@@ -428,27 +491,27 @@ fn all_who_read_a_stream_get_what_is_new_and_those_of_a_group_share_it() {
 }
 
 #[test]
-fn whose_time_is_over_at_once_gets_what_is_there_all_the_same() {
+fn a_client_that_times_out_at_once_still_gets_available_data() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     world.ask_and_settle(leader, &["rpush", "q", "0", "1", "2"]);
-    // Another one waits for the same key just now.
-    world.nodes[leader].outside.is_held = true;
+    // Another client waits for the same key.
+    world.nodes[leader].env.is_held = true;
     let first = world.ask_and_settle(leader, &["blpop", "q", "0"]);
     let second = world.ask_and_settle(follower, &["blpop", "q", "0"]);
     let third = world.ask_and_settle(leader, &["blpop", "q", "0"]);
     for (at, ticket) in [(follower, second), (leader, third)] {
         world.leave(at, ticket, false);
     }
-    world.nodes[leader].outside.is_held = false;
+    world.nodes[leader].env.is_held = false;
     world.pass(HEARTBEAT);
-    // Both are called at once, and the call of the other node takes a round trip.
+    // Both clients are woken at once, and the wake-up of the remote one takes a round trip.
     for (ticket, element) in [(first, "0"), (second, "2"), (third, "1")] {
         assert_eq!(world.replies(ticket), popped("q", element));
     }
 }
 
-/// One element is at `q`, and somebody waits for `p` and `q` who takes another from `p` once the syncs are no longer held.
+/// One element is at `q`. A client waits for `p` and `q`, and pops another element from `p` once the syncs are released.
 fn claimed(world: &mut World, leader: At) -> u64 {
     world.ask_and_settle(leader, &["rpush", "q", "1"]);
     world.pass(2 * HEARTBEAT);
@@ -459,7 +522,7 @@ fn claimed(world: &mut World, leader: At) -> u64 {
 }
 
 #[test]
-fn what_another_may_take_and_does_not_is_for_whose_time_is_over() {
+fn a_timed_out_client_gets_an_element_that_an_earlier_one_leaves() {
     let (mut world, leader) = World::led(3, 3);
     for at in [leader, world.follower()] {
         let first = claimed(&mut world, leader);
@@ -474,7 +537,7 @@ fn what_another_may_take_and_does_not_is_for_whose_time_is_over() {
 }
 
 #[test]
-fn what_another_leaves_is_not_taken_for_who_has_gone_meanwhile() {
+fn a_leftover_element_is_not_popped_for_a_disconnected_client() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     claimed(&mut world, leader);
@@ -486,29 +549,29 @@ fn what_another_leaves_is_not_taken_for_who_has_gone_meanwhile() {
 }
 
 #[test]
-fn who_stands_behind_others_waits_as_long_as_they_do() {
+fn a_client_that_stands_behind_others_waits_as_long_as_they_do() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let first = claimed(&mut world, leader);
     let second = world.ask_and_settle(follower, &["blpop", "q", "0"]);
     let third = world.ask_and_settle(follower, &["blpop", "q", "0"]);
-    world.pass(3 * PATIENCE);
+    world.pass(3 * REQUEST_TIMEOUT);
     assert!(world.answer(second).is_none());
     world.hold_syncs(false);
     world.settle();
     assert_eq!(world.replies(first), popped("p", "0"));
     assert_eq!(world.replies(second), popped("q", "1"));
-    // It knows now that there is nothing.
+    // The client's node now knows that there is no data.
     world.leave(follower, third, false);
     assert_eq!(world.replies(third), []);
 }
 
 #[test]
-fn who_asks_anew_before_the_leader_hears_of_the_loss_goes_on_waiting() {
+fn a_command_resent_before_the_leader_sees_the_loss_stays_blocked() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     let waiting = world.ask_and_settle(follower, &["blpop", "q", "0"]);
-    // One of two connections goes; its ends hear of it one after the other.
+    // One of two connections is lost, and its ends notice that one after the other.
     for (here, there) in [(follower, leader), (leader, follower)] {
         let lost = FromPeer::Lost(node_id(there));
         world.nodes[here].inputs.from_peers.push(lost);
@@ -519,8 +582,8 @@ fn who_asks_anew_before_the_leader_hears_of_the_loss_goes_on_waiting() {
     assert_eq!(world.replies(waiting), popped("q", "1"));
 }
 
-/// One element is at `q`, for which somebody is called who says nothing. Who waits at the other follower for `p` and `q` was
-/// called for what came to `p`, and said that it is there; another one is faster.
+/// One element is at `q`, and its wake-up gets no answer. A client of the other follower waits for `p` and `q`. It has accepted a wake-up
+/// for `p`, but another client pops that element first.
 fn late_for_one_key() -> (World, At, At, u64) {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
@@ -543,15 +606,15 @@ fn a_pop_of_one_key_that_came_too_late_says_nothing_of_the_others() {
     world.settle();
     world.leave(follower, second, false);
     assert!(world.answer(second).is_none(), "nobody knows yet");
-    world.pass(CALL_PATIENCE + HEARTBEAT);
+    world.pass(WAKE_UP_TIMEOUT + HEARTBEAT);
     assert_eq!(world.replies(second), popped("q", "1"));
 }
 
 #[test]
-fn who_goes_while_it_is_tried_in_vain_is_called_again() {
+fn a_client_that_disconnects_during_a_failed_attempt_needs_a_new_wake_up() {
     let (mut world, _, follower, second) = late_for_one_key();
     world.leave(follower, second, true);
-    world.pass(CALL_PATIENCE + HEARTBEAT);
+    world.pass(WAKE_UP_TIMEOUT + HEARTBEAT);
     world.assert_left("q", &["1"]);
 }
 
@@ -567,12 +630,12 @@ fn another_type_is_refused_although_somebody_waits_there() {
 }
 
 #[test]
-fn who_hopes_asks_again_where_word_of_it_was_lost() {
+fn an_undecided_command_is_resent_if_its_update_is_lost() {
     let (mut world, leader) = World::led(3, 3);
     let follower = world.follower();
     claimed(&mut world, leader);
     let second = world.ask_and_settle(follower, &["blpop", "q", "1"]);
-    // What the first one leaves, another takes.
+    // Another client pops the element that the first one leaves.
     world.now += HEARTBEAT / 10;
     world.ask_and_settle(leader, &["lpop", "q"]);
     world.leave(follower, second, false);

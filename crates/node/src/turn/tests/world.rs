@@ -1,24 +1,24 @@
-//! A few nodes, each with the turn of one shard, joined by a network that does as it is told.
+//! A test cluster: a few nodes, each with the turn of one shard, on a network that the test controls.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use base::{Db, Moment, NodeId, ReplicaId, ShardId, Timestamp};
-use commands::Reply;
+use cluster_map::{Member, Membership, Role};
+use engine::Reply;
 use keyspace::{Classes, ShardState};
-use meta::{Member, Membership, Role};
 use shard::{Commands, Config, Priority, Recovery, Refusal, Request, SnapshotMeta, Ticket};
 use wal::WalError;
 
-use crate::wire::{Item, Outcome, Parcel, WaitNews, items};
+use crate::wire::{Envelope, Item, Outcome, WaitUpdate, items};
 use crate::{
-    FromPeer, Inputs, Interest, LogNumber, Order, Outputs, Outside, SharedInterest, Turn,
+    Environment, FromPeer, Inputs, Interest, LogNumber, Order, Outputs, SharedInterest, Turn,
     TurnConfig,
 };
 
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(100);
 pub(super) const ELECTION: Duration = Duration::from_millis(500);
-pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const SHARD: ShardId = ShardId(0);
 
 /// The nodes are numbered from 0.
@@ -27,11 +27,11 @@ pub(super) type At = usize;
 pub(super) struct World {
     pub(super) now: Duration,
     pub(super) nodes: Vec<Node>,
-    /// Payloads on their way, oldest first.
-    pub(super) mail: VecDeque<(At, Parcel)>,
-    /// What goes from the first to the second is lost without a word.
+    /// Payloads in flight, oldest first.
+    pub(super) mail: VecDeque<(At, Envelope)>,
+    /// Payloads from the first node to the second are silently dropped.
     pub(super) swallowed: BTreeSet<(At, At)>,
-    /// There is no connection between the two.
+    /// Pairs of nodes without a connection.
     pub(super) disconnected: BTreeSet<(At, At)>,
     /// How many outcomes of forwards were sent, from the first to the second.
     pub(super) told: BTreeMap<(At, At), usize>,
@@ -44,8 +44,8 @@ pub(super) struct Node {
     pub(super) out: Outputs,
     /// The last [`Outputs::entries`].
     pub(super) entries: Option<shard::WantedEntries>,
-    pub(super) outside: FakeOutside,
-    /// What became of requests of sessions here, each of which is answered once.
+    pub(super) env: FakeOutside,
+    /// The outcomes of local requests, each of which is answered once.
     pub(super) answers: BTreeMap<u64, Outcome>,
 }
 
@@ -60,10 +60,10 @@ pub(super) struct FakeOutside {
     durable: u64,
     /// The log does not get durable by itself.
     pub(super) is_held: bool,
-    pub(super) has_no_room: bool,
-    /// Appends find no room, although the disk does not count as full.
+    pub(super) has_no_space: bool,
+    /// Appends fail for lack of space, although the disk does not count as full.
     pub(super) refuses_appends: bool,
-    /// The disk is full but for so many bytes of the log.
+    /// The disk is full, except for this many bytes of the log.
     pub(super) room: Option<usize>,
     /// The lowest priority that may use them.
     pub(super) lowest_priority: Priority,
@@ -76,7 +76,7 @@ pub(super) struct FakeOutside {
 }
 
 impl FakeOutside {
-    /// All that was handed to the log is durable.
+    /// Makes all appended records durable.
     pub(super) fn sync(&mut self) {
         self.durable = self.appended;
     }
@@ -86,7 +86,7 @@ impl FakeOutside {
     }
 }
 
-impl Outside for FakeOutside {
+impl Environment for FakeOutside {
     fn now(&mut self) -> Moment {
         self.clock_reads += 1;
         let wall = self.now + self.ahead;
@@ -103,8 +103,8 @@ impl Outside for FakeOutside {
     }
 
     fn append(&mut self, records: &mut wal::Records) -> Result<(LogNumber, bool), WalError> {
-        if self.has_no_room || self.refuses_appends {
-            return Err(WalError::NoRoom {
+        if self.has_no_space || self.refuses_appends {
+            return Err(WalError::NoSpace {
                 path: "log".into(),
                 bytes: 1,
                 source: std::io::Error::from(std::io::ErrorKind::StorageFull),
@@ -123,17 +123,17 @@ impl Outside for FakeOutside {
         LogNumber(self.durable)
     }
 
-    fn has_room(&self, bytes: usize, priority: Priority) -> bool {
+    fn has_space(&self, bytes: usize, priority: Priority) -> bool {
         let kept = match priority {
             Priority::Data => crate::LogLimits::default().freeing_bytes as usize,
             Priority::Freeing | Priority::Recovery => 0,
         };
         let fits = |room| priority >= self.lowest_priority && bytes + kept <= room;
-        !self.has_no_room && self.room.is_none_or(fits)
+        !self.has_no_space && self.room.is_none_or(fits)
     }
 
     fn is_full(&self) -> bool {
-        self.has_no_room || self.room.is_some()
+        self.has_no_space || self.room.is_some()
     }
 
     fn waiting_elsewhere(&self) -> usize {
@@ -179,11 +179,11 @@ pub(super) fn replica_id(at: At) -> ReplicaId {
 
 pub(super) fn turn_config(node: At) -> TurnConfig {
     TurnConfig {
-        slice_steps: commands::watch::SLICE_STEPS,
+        slice_steps: engine::watch::SLICE_STEPS,
         shard: SHARD,
         node: node_id(node),
-        patience: PATIENCE,
-        short_read_bytes: commands::SHORT_BYTES,
+        request_timeout: REQUEST_TIMEOUT,
+        short_read_bytes: engine::SHORT_BYTES,
         apply_allowance: usize::MAX,
         heartbeat: HEARTBEAT,
         election: ELECTION,
@@ -200,14 +200,14 @@ pub(super) fn commands_of(calls: &[&[&str]]) -> Commands {
     let mut commands = Commands::default();
     for call in calls {
         let args: Vec<&[u8]> = call.iter().map(|arg| arg.as_bytes()).collect();
-        let command = commands::by_name(args[0]).unwrap();
+        let command = engine::by_name(args[0]).unwrap();
         commands.push(command, Db::default(), &args);
     }
     commands
 }
 
 impl World {
-    /// So many nodes, of which the first so many have a voter each.
+    /// Creates the nodes, of which the first `voters` have a voter each.
     pub(super) fn new(nodes: usize, voters: usize) -> World {
         World::in_format(base::Format::LATEST, nodes, voters)
     }
@@ -233,7 +233,7 @@ impl World {
                     node: node_id(at),
                     heartbeat: HEARTBEAT,
                     election: ELECTION,
-                    patience: PATIENCE,
+                    patience: REQUEST_TIMEOUT,
                     seed: 11 * at as u64,
                     lease: true,
                 };
@@ -247,7 +247,7 @@ impl World {
                 inputs: Inputs::default(),
                 out: Outputs::default(),
                 entries: None,
-                outside: FakeOutside {
+                env: FakeOutside {
                     now: Duration::ZERO,
                     ahead: Duration::ZERO,
                     drawn: 1000 * at as u64,
@@ -256,7 +256,7 @@ impl World {
                     appended: 0,
                     durable: 0,
                     is_held: false,
-                    has_no_room: false,
+                    has_no_space: false,
                     refuses_appends: false,
                     room: None,
                     lowest_priority: Priority::Data,
@@ -281,7 +281,7 @@ impl World {
         }
     }
 
-    /// The same, with a leader that all know.
+    /// Creates the nodes, and elects a leader that all of them know.
     pub(super) fn led(nodes: usize, voters: usize) -> (World, At) {
         let mut world = World::new(nodes, voters);
         let leader = world.elect();
@@ -317,14 +317,14 @@ impl World {
         all.filter(|at| self.nodes[*at].turn.leads()).collect()
     }
 
-    /// One that has a voter and does not lead.
+    /// A node whose voter does not lead.
     pub(super) fn follower(&self) -> At {
         let mut all = self.nodes.iter();
         all.position(|node| node.turn.shard().is_some() && !node.turn.leads())
             .unwrap()
     }
 
-    /// A session on that node asks for something; its ticket.
+    /// Submits a request on that node, and returns its ticket.
     pub(super) fn ask(&mut self, at: At, calls: &[&[&str]]) -> u64 {
         self.submit(at, commands_of(calls))
     }
@@ -340,7 +340,7 @@ impl World {
     }
 
     pub(super) fn want_notices(&mut self, at: At, classes: Classes) {
-        self.nodes[at].outside.keyspace.events.want(classes);
+        self.nodes[at].env.keyspace.events.want(classes);
     }
 
     pub(super) fn order(&mut self, at: At, order: Order) {
@@ -369,7 +369,7 @@ impl World {
 
     /// The number stored under that key on a node.
     pub(super) fn number(&self, at: At, key: &str) -> u64 {
-        let keyspace = &self.nodes[at].outside.keyspace;
+        let keyspace = &self.nodes[at].env.keyspace;
         let entry = keyspace.get(Db::default(), key.as_bytes(), keyspace.stamp());
         entry.map_or(0, |entry| {
             std::str::from_utf8(entry.string().expect("all values are strings"))
@@ -379,13 +379,13 @@ impl World {
         })
     }
 
-    /// Has a node take one turn; whether it wants another.
+    /// Runs one turn of a node. Returns whether it wants another.
     pub(super) fn turn(&mut self, from: At) -> bool {
         let node = &mut self.nodes[from];
-        node.outside.now = self.now;
+        node.env.now = self.now;
         let more = node
             .turn
-            .run(&mut node.inputs, &mut node.outside, &mut node.out);
+            .run(&mut node.inputs, &mut node.env, &mut node.out);
         for response in node.out.responses.drain(..) {
             if let Err(refusal) = response.outcome {
                 assert_eq!(response.commands.is_empty(), refusal != Refusal::DiskFull);
@@ -394,21 +394,21 @@ impl World {
             assert!(former.is_none(), "a request was answered twice");
         }
         node.entries = node.out.entries.clone().or(node.entries.take());
-        let parcels: Vec<Parcel> = node.out.outbox.drain().collect();
-        for mut parcel in parcels {
-            parcel.join();
-            let to = at(parcel.to);
-            let outcomes = items(&parcel.payload)
+        let envelopes: Vec<Envelope> = node.out.outbox.drain().collect();
+        for mut envelope in envelopes {
+            envelope.join();
+            let to = at(envelope.to);
+            let outcomes = items(&envelope.payload)
                 .unwrap()
                 .filter(|item| matches!(item, Ok(Item::Forwarded { .. })));
             *self.told.entry((from, to)).or_default() += outcomes.count();
             if self.disconnected.contains(&pair(from, to)) {
                 self.nodes[from].inputs.from_peers.push(FromPeer::Unsent {
-                    to: parcel.to,
-                    forwards: parcel.forwards,
+                    to: envelope.to,
+                    forwards: envelope.forwards,
                 });
             } else if !self.swallowed.contains(&(from, to)) {
-                self.mail.push_back((from, parcel));
+                self.mail.push_back((from, envelope));
             }
         }
         more
@@ -416,27 +416,27 @@ impl World {
 
     /// Delivers the oldest payload.
     pub(super) fn deliver(&mut self) -> bool {
-        let Some((from, parcel)) = self.mail.pop_front() else {
+        let Some((from, envelope)) = self.mail.pop_front() else {
             return false;
         };
-        let inputs = &mut self.nodes[at(parcel.to)].inputs;
-        for item in items(&parcel.payload).unwrap() {
-            let (shard, news) = item.unwrap().for_shard(node_id(from)).unwrap().unwrap();
+        let inputs = &mut self.nodes[at(envelope.to)].inputs;
+        for item in items(&envelope.payload).unwrap() {
+            let (shard, update) = item.unwrap().for_shard(node_id(from)).unwrap().unwrap();
             assert_eq!(shard, SHARD);
-            inputs.from_peers.push(news);
+            inputs.from_peers.push(update);
         }
         true
     }
 
-    /// Has the nodes take turns and the network deliver, until nothing moves; no time passes.
+    /// Runs turns and delivers payloads until nothing changes. No time passes.
     pub(super) fn settle(&mut self) {
         for _ in 0..10_000 {
             let mut moved = self.deliver();
             for at in 0..self.nodes.len() {
                 moved |= self.turn(at);
-                let outside = &mut self.nodes[at].outside;
-                if outside.durable < outside.appended && !outside.is_held {
-                    outside.durable = outside.appended;
+                let env = &mut self.nodes[at].env;
+                if env.durable < env.appended && !env.is_held {
+                    env.durable = env.appended;
                     moved = true;
                 }
                 let inputs = &self.nodes[at].inputs;
@@ -453,7 +453,7 @@ impl World {
     pub(super) fn run_jobs(&mut self, at: At) {
         while let Some(job) = self.nodes[at].out.job.take() {
             let node = &mut self.nodes[at];
-            node.inputs.job = Some(job.run(&mut node.outside.keyspace));
+            node.inputs.job = Some(job.run(&mut node.env.keyspace));
             self.settle();
         }
     }
@@ -494,11 +494,11 @@ impl World {
         panic!("in vain: {what}");
     }
 
-    /// The connection between two nodes goes, with all that is on its way.
+    /// Drops the connection between two nodes, with all payloads in flight.
     pub(super) fn disconnect(&mut self, one: At, other: At) {
         self.disconnected.insert(pair(one, other));
-        self.mail.retain(|(from, parcel)| {
-            let to = at(parcel.to);
+        self.mail.retain(|(from, envelope)| {
+            let to = at(envelope.to);
             pair(*from, to) != pair(one, other)
         });
         for (here, there) in [(one, other), (other, one)] {
@@ -510,12 +510,12 @@ impl World {
     pub(super) fn connect(&mut self, one: At, other: At) {
         self.disconnected.remove(&pair(one, other));
         for (here, there) in [(one, other), (other, one)] {
-            let greeted = FromPeer::Greeted(node_id(there));
-            self.nodes[here].inputs.from_peers.push(greeted);
+            let connected = FromPeer::Greeted(node_id(there));
+            self.nodes[here].inputs.from_peers.push(connected);
         }
     }
 
-    /// Cuts a node off from all others.
+    /// Disconnects a node from all others.
     pub(super) fn isolate(&mut self, at: At) {
         for other in (0..self.nodes.len()).filter(|other| *other != at) {
             self.disconnect(at, other);
@@ -528,17 +528,15 @@ fn pair(one: At, other: At) -> (At, At) {
 }
 
 impl World {
-    /// Has turns taken until a node has said that one who was called waits still; that is on its way.
+    /// Runs turns until a node's acceptance of a wake-up is in flight.
     pub(super) fn until_accepted(&mut self, from: At, to: At) {
-        let is_accepted = |(sender, parcel): &(At, Parcel)| {
-            let mut items = items(&parcel.payload).unwrap();
-            *sender == from
-                && parcel.to == node_id(to)
-                && items.any(|item| {
-                    let news = item.unwrap().for_shard(node_id(from)).unwrap();
-                    let accepted = |news| matches!(news, WaitNews::Accepted { .. });
-                    matches!(news, Some((_, FromPeer::Waiting { news, .. })) if accepted(news))
-                })
+        let is_accepted = |(sender, envelope): &(At, Envelope)| {
+            let mut items = items(&envelope.payload).unwrap();
+            *sender == from && envelope.to == node_id(to) && items.any(|item| {
+                let update = item.unwrap().for_shard(node_id(from)).unwrap();
+                let accepted = |update| matches!(update, WaitUpdate::Accepted { .. });
+                matches!(update, Some((_, FromPeer::Waiting { update, .. })) if accepted(update))
+            })
         };
         for _ in 0..1000 {
             if self.mail.iter().any(is_accepted) {
@@ -547,7 +545,7 @@ impl World {
             self.deliver();
             for at in 0..self.nodes.len() {
                 self.turn(at);
-                self.nodes[at].outside.sync();
+                self.nodes[at].env.sync();
             }
         }
         panic!("nobody is called");

@@ -1,7 +1,8 @@
-//! Elements that are set aside for clients whose [probes](commands::blocking::Probe) have returned.
+//! Elements that are reserved for clients whose [probes](engine::blocking::Probe) have found data. A probe only waits for data. Its
+//! client then takes the element in a cross-shard transaction.
 //!
-//! A reservation only keeps later clients asleep while its client runs a transaction; any command can still take the element.
-//! It also remembers the client's place in the queues, for its next probe.
+//! A reservation keeps later waiters from being woken for the element while that transaction runs. It is not a lock: any other command
+//! can still take the element. It also remembers the client's position in the queues, in case the client has to probe again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use super::{Key, State, Waits};
 
 /// A reservation that was not released stops counting after this time, as its client's node may have died.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// Its place is forgotten after this time.
-const PLACE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The client's queue position is forgotten after this time.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// The reservations, by the token of their probe.
 #[derive(Debug, Default)]
 pub(super) struct Reservations(BTreeMap<u64, Reservation>);
 
@@ -25,7 +26,7 @@ struct Reservation {
     /// Empty after the timeout.
     keys: Vec<Key>,
     group: Option<Arc<[u8]>>,
-    place: u64,
+    position: u64,
     since: Duration,
 }
 
@@ -51,19 +52,20 @@ impl Waits {
                     _ => waiter.keys.clone(),
                 },
                 group: waiter.group.clone(),
-                place: waiter.place,
+                position: waiter.position,
                 since: now,
             };
             self.reservations.0.insert(token, reservation);
         }
     }
 
-    /// Ends the token's reservation, and prevents one by a probe in flight. Returns the place that its client had.
+    /// Ends the token's reservation. If a probe with this token is in flight, it will not reserve anything. Returns the queue position
+    /// that the client had.
     pub(in crate::turn) fn release(&mut self, token: u64) -> Option<u64> {
         self.probes.remove(&token);
         let reservation = self.reservations.0.remove(&token)?;
         self.touch(reservation.keys);
-        Some(reservation.place)
+        Some(reservation.position)
     }
 
     pub(in crate::turn) fn expire_reservations(&mut self, now: Duration) {
@@ -72,7 +74,7 @@ impl Waits {
             if now >= reservation.since + TIMEOUT {
                 freed.append(&mut reservation.keys);
             }
-            now < reservation.since + PLACE_TIMEOUT
+            now < reservation.since + POSITION_TIMEOUT
         });
         self.touch(freed);
     }

@@ -1,20 +1,21 @@
-//! How full the allocator's pages are, judged by the addresses of the data.
+//! Estimates how full the allocator's pages are, from the addresses of the data.
 //!
-//! mimalloc reports on a page only to the thread that owns it, and would count allocations that cannot move. Its layout is only
-//! an estimate here: a wrong one wastes a move.
+//! mimalloc's own statistics do not help: it reports a page's usage only to the thread that owns the page, and it would also count
+//! allocations that defragmentation cannot move. So this module assumes mimalloc's page layout. If that assumption is wrong, the only cost
+//! is a wasted move.
 
 use std::collections::{HashMap, HashSet};
 
 /// Blocks of up to this size share aligned pages of [`PAGE_BYTES`].
 const SMALL_BYTES: usize = 8 << 10;
 const PAGE_BYTES: usize = 64 << 10;
-/// Larger ones share pages of this size. Those are not aligned, so they are judged by aligned regions.
+/// Larger blocks share pages of this size. Those pages are not aligned, so their usage is estimated per aligned region.
 const REGION_BYTES: usize = 512 << 10;
 const PAGES: usize = REGION_BYTES / PAGE_BYTES;
-/// A page is sparse below this. A full one can have as little as 87 %.
+/// A page is sparse if less than this percentage is used. A full page can use as little as 87 %.
 const SPARSE_PERCENT: usize = 80;
 
-/// A region, and the index of one of its small pages or [`PAGES`] for the rest.
+/// A region's number, and either the index of one of its small pages, or [`PAGES`] for the rest of the region.
 type Page = (usize, usize);
 
 fn page_of(address: usize, bytes: usize) -> Page {
@@ -34,9 +35,9 @@ pub(super) struct Census(HashMap<usize, [usize; PAGES + 1]>);
 pub(super) struct Plan {
     pages: HashSet<Page>,
     budget_bytes: usize,
-    /// The free space in them.
+    /// The free space in the chosen pages.
     pub(super) gain_bytes: usize,
-    /// That in all sparse pages.
+    /// The free space in all sparse pages.
     pub(super) waste_bytes: usize,
 }
 
@@ -69,7 +70,8 @@ impl Census {
         for (_, page, live, free) in sparse {
             plan.waste_bytes += free;
             moved += live;
-            // The rest of the budget is for blocks that enter these pages meanwhile.
+            // Plan to use only three quarters of the budget. The rest is for blocks that are allocated in the chosen pages after the
+            // census, which must move too.
             if moved <= budget_bytes - budget_bytes / 4 {
                 plan.pages.insert(page);
                 plan.gain_bytes += free;

@@ -1,7 +1,8 @@
-//! When a pass starts, and how much it may move.
+//! Decides when a defragmentation pass starts, and how much it may move.
 //!
-//! Resident memory also holds buffers and the log, which no pass shrinks. So after a futile pass, the next one waits until the
-//! surplus grows, or for a delay that doubles. Once that is at its maximum, the data must change too.
+//! A pass is considered when the *surplus*, the resident memory beyond the data, is large. But the surplus also includes buffers and the
+//! log, which no pass shrinks. So after a *futile* pass, one that did not help, the next one waits until the surplus grows, or for a delay
+//! that doubles each time. Once the delay is at its maximum, a retry also requires that the size of the data has changed.
 
 use std::time::Duration;
 
@@ -18,20 +19,22 @@ pub(super) struct Sample {
     pub(super) data_bytes: usize,
     /// The resident memory beyond the data.
     pub(super) surplus_bytes: usize,
-    /// The memory below the process limit.
+    /// The free memory below the process limit.
     pub(super) free_bytes: usize,
     /// The least waste that is worth a pass.
     pub(super) threshold_bytes: usize,
 }
 
 impl Sample {
-    /// Whether the process has grown since `start`, by more than its data and the copies of a pass. Deletes alone never cause that.
+    /// Whether writes fragment memory faster than the pass compacts it. That is so if the surplus has grown since `start` by more than two
+    /// harmless causes explain: deleted data whose pages are still resident, and the `moved_bytes` that the pass has copied.
     pub(super) fn has_outrun(self, start: Sample, moved_bytes: usize) -> bool {
         let deleted = start.data_bytes.saturating_sub(self.data_bytes);
         self.surplus_bytes > start.surplus_bytes + deleted + moved_bytes + self.threshold_bytes / 8
     }
 
-    /// A page is free only once its last block has moved, so all that a pass moves is resident twice for a while.
+    /// The most bytes that a pass may move. A page is freed only once its last block has moved, so all moved data is resident twice for a
+    /// while.
     pub(super) fn budget_bytes(self) -> usize {
         (self.data_bytes / 8)
             .max(BUDGET_BYTES)
@@ -39,10 +42,10 @@ impl Sample {
     }
 }
 
-/// The default follows a pass that has helped.
+/// The backoff after futile passes. A pass that helps resets it to the default.
 #[derive(Default)]
 pub(super) struct Schedule {
-    /// After the last futile pass.
+    /// The sample after the last futile pass.
     last: Sample,
     futile_passes: u32,
     retry_at: Duration,

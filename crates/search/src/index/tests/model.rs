@@ -31,12 +31,12 @@ impl Entry {
         &self.source.fields[usize::from(field)]
     }
 
-    fn distance(&self, probe: &VectorProbe) -> Option<f32> {
+    fn distance(&self, probe: &VectorProbe) -> Option<f64> {
         let Values::Vectors(vectors) = self.field(probe.field) else {
             return None;
         };
-        let squares = |it: &Vec<f32>| (0..2).map(|at| (it[at] - probe.vector[at]).powi(2)).sum();
-        vectors.iter().map(squares).reduce(f32::min)
+        let squares = |it: &Vec<f64>| (0..2).map(|at| (it[at] - probe.vector[at]).powi(2)).sum();
+        vectors.iter().map(squares).reduce(f64::min)
     }
 
     /// The tokens that the words of a matching clause stand for.
@@ -69,13 +69,13 @@ impl Entry {
             Node::Word(..) => !self.places(node).is_empty(),
             Node::Tags(field, words) => matches!(self.field(*field), Values::Tags(tags, _)
                 if tags.iter().any(|tag| words.iter().any(|word| word.matches(tag, &[])))),
-            Node::Range(field, low, high) => matches!(self.field(*field), Values::Numbers(all)
+            Node::Range(field, low, high) => matches!(self.field(*field), Values::Numbers(all, _)
                 if all.iter().any(|number| (*low, *high).contains(number))),
             Node::Near(field, center, meters) => matches!(self.field(*field), Values::Points(all)
                 if all.iter().any(|point| geo::meters(*center, *point) <= *meters)),
-            Node::VectorRange(probe, radius) => self
-                .distance(probe)
-                .is_some_and(|it| f64::from(it) <= *radius),
+            Node::VectorRange(probe, radius) => {
+                self.distance(probe).is_some_and(|it| it <= *radius)
+            }
             Node::Missing(field) => *self.field(*field) == Values::Missing,
             Node::And(nodes, proximity) => {
                 nodes.iter().all(|node| self.matches(node))
@@ -109,7 +109,7 @@ impl Entry {
         match self.field(field) {
             Values::Texts(texts) => Value::Text(texts[0].to_ascii_lowercase()),
             Values::Tags(_, first) => Value::Text(first.to_ascii_lowercase()),
-            Values::Numbers(numbers) => Value::Number(numbers[0]),
+            Values::Numbers(numbers, _) => Value::Number(numbers[0]),
             _ => Value::Null,
         }
     }
@@ -131,6 +131,8 @@ fn can_place(proximity: Proximity, lists: &[Vec<&Token>], chosen: &[&Token]) -> 
 /// What scores need to know of all documents.
 struct Totals<'m> {
     scorer: Scorer,
+    /// A weight covers a clause without text.
+    counts_all: bool,
     documents: f64,
     average_length: f64,
     /// For a text and whether it is a stem.
@@ -180,8 +182,8 @@ impl Totals<'_> {
                 let each = frequencies.into_iter();
                 self.unite(each.map(|(feature, tf)| self.term(entry, tf, self.having[&feature])))
             }
-            _ if self.scorer == Scorer::Bm25 => 0.0,
-            Node::All | Node::Range(..) | Node::Near(..) => self.term(entry, 1.0, self.documents),
+            _ if self.scorer == Scorer::Bm25 && !self.counts_all => 0.0,
+            Node::All | Node::Range(..) | Node::Near(..) => self.filter(entry),
             Node::Tags(field, words) => {
                 let Values::Tags(tags, _) = entry.field(*field) else {
                     unreachable!("it matches");
@@ -194,14 +196,27 @@ impl Totals<'_> {
                     self.term(entry, 1.0, having.count() as f64)
                 }))
             }
+            _ if self.counts_all => self.filter(entry),
             _ => 0.0,
+        }
+    }
+
+    /// A term of rarity 1 that occurs once.
+    fn filter(&self, entry: &Entry) -> f64 {
+        let all = self.documents;
+        match self.scorer {
+            Scorer::Bm25 => self.term(entry, 1.0, all) / ((all + 1.0) / (all + 0.5)).ln(),
+            _ => self.term(entry, 1.0, all),
         }
     }
 
     /// For a term with that frequency in the entry, which `n` documents have.
     fn term(&self, entry: &Entry, tf: f64, n: f64) -> f64 {
         let all = self.documents;
-        let norm = 0.25 + 0.75 * length(entry) / self.average_length;
+        let norm = match self.average_length {
+            0.0 => 1.0,
+            average => 0.25 + 0.75 * length(entry) / average,
+        };
         match self.scorer {
             Scorer::Bm25 => ((all + 1.0) / (n + 0.5)).ln() * 2.2 / (1.0 + 1.2 * norm / tf),
             Scorer::DisMax => tf,
@@ -247,7 +262,20 @@ impl Totals<'_> {
     }
 }
 
-fn range_distance(entry: &Entry, node: &Node) -> Option<f32> {
+/// A clause, and those within it that are not negated.
+fn clauses(node: &Node) -> Vec<&Node> {
+    let inner = match node {
+        Node::And(nodes, _) | Node::Or(nodes) => &nodes[..],
+        Node::Optional(node) | Node::Weighted(_, node) => std::slice::from_ref(&**node),
+        _ => &[],
+    };
+    [node]
+        .into_iter()
+        .chain(inner.iter().flat_map(clauses))
+        .collect()
+}
+
+fn range_distance(entry: &Entry, node: &Node) -> Option<f64> {
     match node {
         Node::VectorRange(probe, _) if entry.matches(node) => entry.distance(probe),
         Node::And(nodes, _) | Node::Or(nodes) => {
@@ -261,8 +289,7 @@ fn range_distance(entry: &Entry, node: &Node) -> Option<f32> {
 /// Compares hits. Keys break ties.
 pub(super) fn compare(selection: Selection<'_>, one: &Hit, other: &Hit) -> Ordering {
     let by = |hit: &Hit| {
-        let distance =
-            |at: usize| hit.distances[at].map_or(Value::Null, |it| Value::Number(it.into()));
+        let distance = |at: usize| hit.distances[at].map_or(Value::Null, Value::Number);
         match selection.order {
             Order::Field(_, is_descending) => (hit.sort_key.clone(), is_descending),
             Order::Distance(at, is_descending) => (distance(at), is_descending),
@@ -305,6 +332,10 @@ impl Model {
         let query = selection.query;
         let mut totals = Totals {
             scorer: query.scorer,
+            counts_all: (clauses(&query.root).into_iter())
+                .filter(|it| matches!(it, Node::Weighted(..)))
+                .flat_map(clauses)
+                .any(|it| !matches!(it, Node::Word(..) | Node::Nothing) && clauses(it).len() == 1),
             documents: self.0.len() as f64,
             average_length: self.0.values().map(length).sum::<f64>() / self.0.len() as f64,
             having: BTreeMap::new(),
@@ -345,7 +376,7 @@ impl Model {
                     true => entry.source.payload.clone(),
                     false => Vec::new(),
                 },
-                fields: Vec::new(),
+                ..Hit::default()
             })
             .collect();
         if let Some(knn) = &query.knn {

@@ -29,8 +29,8 @@ fn some<T>(rng: &mut Rng, most: usize, mut one: impl FnMut(&mut Rng) -> T) -> Ve
     (0..=rng.index(most)).map(|_| one(rng)).collect()
 }
 
-fn vector(rng: &mut Rng) -> Vec<f32> {
-    vec![rng.below(5) as f32, rng.below(5) as f32]
+fn vector(rng: &mut Rng) -> Vec<f64> {
+    vec![rng.below(5) as f64, rng.below(5) as f64]
 }
 
 fn values(rng: &mut Rng, field: FieldId) -> Values {
@@ -46,7 +46,10 @@ fn values(rng: &mut Rng, field: FieldId) -> Values {
             let first = [&tags[0].to_ascii_uppercase(), &b",z"[..rng.index(3)]].concat();
             Values::Tags(tags, first)
         }
-        NUMBER => Values::Numbers(some(rng, 2, |rng| *rng.pick(&NUMBERS))),
+        NUMBER => Values::Numbers(
+            some(rng, 2, |rng| *rng.pick(&NUMBERS)),
+            rng.pick(&["", "1.0", "01"]).as_bytes().to_vec(),
+        ),
         POINT => Values::Points(some(rng, 2, |rng| *rng.pick(&POINTS))),
         _ => Values::Vectors(some(rng, 2, vector)),
     }

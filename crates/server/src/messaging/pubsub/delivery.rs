@@ -1,15 +1,15 @@
-//! How messages reach those who listen on this node.
+//! Delivers messages to the subscribers on this node.
 //!
-//! A cheap delivery runs at once, on a client's core or in a shard's turn. These must not be delayed for long, so matching and
-//! fan-out beyond an allowance go to a thread of their own. While anything waits there, so does all that comes later: messages keep
-//! their order.
+//! A cheap delivery runs inline, on a client's core or while a shard applies entries. Those threads must not be delayed for long, so the
+//! inline work of matching patterns and queueing messages is limited by `ALLOWANCE`. The rest goes to a delivery thread. While that thread
+//! has a backlog, all later messages join the backlog, which keeps them in order.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::time::{Duration, Instant};
 
 use base::lock;
-use commands::glob;
+use engine::glob;
 use resp::{Protocol, encode};
 use tokio::sync::oneshot;
 use tracing::warn;
@@ -18,16 +18,17 @@ use super::topics::{Name, weight};
 use super::{Kind, Message, Topics};
 use crate::clients::Client;
 
-/// To more than this a message is handed out elsewhere, so many at a time: who begins or ceases to listen waits for
-/// no more.
-const AT_ONCE: usize = 256;
-/// The same for the steps of matching patterns.
-const STEPS_AT_ONCE: usize = 1 << 13;
-/// The estimated steps, of a few nanoseconds each, that run outside of the thread without a pause.
+/// A message with more receivers than this goes to the delivery thread. That thread releases the lock on `topics` each time it has served
+/// this many, which bounds the wait of `SUBSCRIBE` and `UNSUBSCRIBE`.
+const RECEIVERS_PER_LOCK: usize = 256;
+/// After this many estimated steps of pattern matching, the lock on `topics` is released and taken again.
+const STEPS_PER_LOCK: usize = 1 << 13;
+/// The most work that may run inline in one burst, in estimated steps of a few nanoseconds each. Idle time between deliveries refills the
+/// allowance.
 const ALLOWANCE: usize = 1 << 22;
-/// The pause that earns one step.
+/// The idle time that adds one step to the allowance.
 const PAUSE_PER_STEP: Duration = Duration::from_nanos(8);
-/// With more bytes or batches waiting, the threads that bring messages wait too.
+/// With a larger backlog, in bytes or batches, the threads that publish block.
 const WAITING_BYTES: usize = 64 << 20;
 const WAITING_BATCHES: usize = 1 << 16;
 /// The most bytes of a frame beside its name, channel and payload.
@@ -37,7 +38,8 @@ const FRAMING_BYTES: usize = 64;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Audience {
     All,
-    /// An event of a key that another primary answers for: cluster clients get it there.
+    /// All but the clients on the cluster port. This is for a keyspace event whose slot the cluster port assigns to another primary:
+    /// cluster clients get the event from that node.
     OutsideClusterPort,
 }
 
@@ -47,7 +49,7 @@ impl Audience {
     }
 }
 
-/// Everybody who listens on this node, and what is on its way to them.
+/// The subscribers on this node, and the backlog of messages for them.
 #[derive(Default)]
 pub(crate) struct Delivery {
     pub(super) topics: RwLock<Topics>,
@@ -62,7 +64,7 @@ struct Backlog {
     batches: VecDeque<Batch>,
     /// Includes the batch that is being delivered.
     bytes: usize,
-    /// The rest of the [`ALLOWANCE`], and the end of the last delivery outside of the thread.
+    /// The rest of the [`ALLOWANCE`]. `paused_at` is the end of the last inline delivery.
     steps_left: usize,
     paused_at: Option<Instant>,
     has_thread: bool,
@@ -86,10 +88,10 @@ impl Backlog {
 }
 
 struct Batch {
-    /// Later subscriptions than this one do not get it.
+    /// The sequence number of the newest subscription when the messages arrived. Later subscriptions do not receive them.
     newest: u64,
     audience: Audience,
-    /// The receivers of the messages that are delivered, and the other messages.
+    /// The receiver counts of the messages delivered so far. `rest` holds the other messages, encoded.
     counts: Vec<usize>,
     rest: Vec<u8>,
     done: Box<dyn FnOnce(Vec<usize>) + Send>,
@@ -107,7 +109,7 @@ impl Delivery {
         self.topics.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Delivers a message whose receivers nobody counts.
+    /// Delivers a message without counting its receivers.
     pub(crate) fn deliver_one(self: &Arc<Self>, message: Message<'_>, audience: Audience) {
         let topics = self.topics();
         let may_match =
@@ -129,7 +131,7 @@ impl Delivery {
         let (newest, pattern_weight) = (topics.newest, topics.pattern_weight);
         drop(topics);
         let mut counts = Vec::with_capacity(messages.len());
-        // The lock gives all subscribers the messages of several threads in one order.
+        // Holding this lock during the delivery makes all subscribers see the messages of concurrent threads in the same order.
         let mut backlog = lock(&self.backlog);
         backlog.end_pause();
         for run in runs(messages) {
@@ -141,10 +143,10 @@ impl Delivery {
                 .iter()
                 .map(|it| (FRAMING_BYTES + it.channel.len() + it.text.len()) / 8)
                 .sum();
-            if receivers > AT_ONCE || !backlog.allows(receivers * steps) {
+            if receivers > RECEIVERS_PER_LOCK || !backlog.allows(receivers * steps) {
                 break;
             }
-            self.hand_out(run, &names, audience, newest, &mut counts);
+            self.fan_out(run, &names, audience, newest, &mut counts);
         }
         backlog.paused_at = Some(Instant::now());
         drop(backlog);
@@ -179,7 +181,7 @@ impl Delivery {
             let mut steps = 0;
             let topics = self.topics();
             for (pattern, count) in topics.patterns_from(&first) {
-                if steps > STEPS_AT_ONCE {
+                if steps > STEPS_PER_LOCK {
                     next = Some(pattern.to_vec());
                     break;
                 }
@@ -201,8 +203,8 @@ impl Delivery {
         (names, receivers)
     }
 
-    /// Queues messages of one channel for the subscribers of `names`, and appends their numbers to `counts`.
-    fn hand_out(
+    /// Queues messages of one channel for the subscribers of `names`, and appends the number of receivers of each message to `counts`.
+    fn fan_out(
         &self,
         run: &[Message<'_>],
         names: &[(Kind, Name)],
@@ -222,12 +224,12 @@ impl Delivery {
                 while let Some(after) = next.take() {
                     let topics = self.topics();
                     let clients = topics.listeners_after(*kind, name, after, newest);
-                    for (number, client) in (1..=AT_ONCE).zip(clients) {
+                    for (number, client) in (1..=RECEIVERS_PER_LOCK).zip(clients) {
                         if audience.includes(client) {
                             client.push(|resp3| frames.of(resp3), self.limit_bytes);
                             receivers += 1;
                         }
-                        next = (number == AT_ONCE).then_some(client.id);
+                        next = (number == RECEIVERS_PER_LOCK).then_some(client.id);
                     }
                 }
             }
@@ -251,7 +253,7 @@ impl Delivery {
         }
     }
 
-    /// Resolves once the messages that wait now are delivered; `None` if there are none.
+    /// Resolves once the current backlog is delivered; `None` if there is none.
     pub(crate) fn backlog_done(self: &Arc<Self>) -> Option<oneshot::Receiver<()>> {
         let mut backlog = lock(&self.backlog);
         (backlog.bytes > 0).then_some(())?;
@@ -270,7 +272,7 @@ impl Delivery {
         lock(&self.backlog).bytes > 0
     }
 
-    /// Leaves a batch to the thread.
+    /// Queues a batch for the delivery thread, which is started on first use.
     fn queue(self: &Arc<Self>, batch: Batch) {
         let is_full =
             |it: &mut Backlog| it.bytes > WAITING_BYTES || it.batches.len() >= WAITING_BATCHES;
@@ -293,14 +295,15 @@ impl Delivery {
         self.changed.notify_all();
     }
 
-    /// Delivers the backlog until the node stops or, unless it `waits`, until that is empty.
+    /// Delivers the backlog until the node stops or, if `waits` is false, until the backlog is empty.
     fn run(&self, waits: bool) {
         while let Some(mut batch) = self.next(waits) {
             for run in runs(&Message::all(&batch.rest)) {
                 let (names, _) = self.matches(run[0]);
-                self.hand_out(run, &names, batch.audience, batch.newest, &mut batch.counts);
+                self.fan_out(run, &names, batch.audience, batch.newest, &mut batch.counts);
             }
-            // First, so that no later batch reports before this one.
+            // Call `done` before the backlog shrinks. Once it is empty, a later batch is delivered inline, and could call its own `done`
+            // first.
             (batch.done)(batch.counts);
             lock(&self.backlog).bytes -= batch.rest.len();
             self.changed.notify_all();
@@ -322,7 +325,8 @@ impl Delivery {
     }
 }
 
-/// How many of the messages are encoded and queued together. Each frame repeats the subscription's name.
+/// How many of the messages fit into `RUN_BYTES` when encoded, and so are queued together. `name` counts for each message, because every
+/// frame repeats the subscribed channel or pattern.
 fn run_length(name: &[u8], messages: &[Message<'_>]) -> usize {
     const RUN_BYTES: usize = 64 << 10;
     let sizes = messages.iter().map(|it| it.channel.len() + it.text.len());
@@ -350,7 +354,7 @@ fn matching_steps(weight: usize, message: Message<'_>) -> usize {
     }
 }
 
-/// Messages in the form of each protocol, made when it is first needed.
+/// Messages encoded for each protocol version, on first use.
 struct Frames<'m> {
     kind: Kind,
     /// The channel, or the pattern that it matches.
@@ -401,7 +405,7 @@ mod tests {
     use crate::clients::{Client, Clients};
     use crate::messaging::pubsub::PubSub;
 
-    const MANY: usize = 3 * AT_ONCE + 1;
+    const MANY: usize = 3 * RECEIVERS_PER_LOCK + 1;
 
     fn connect(clients: &Clients) -> Arc<Client> {
         let address = "127.0.0.1:1".parse().expect("it is an address");
@@ -409,13 +413,13 @@ mod tests {
         client.expect("there is room")
     }
 
-    /// Waits until so many messages have come.
-    fn hear(client: &Client, count: usize) -> String {
-        let mut heard = Vec::new();
+    /// Waits until `count` messages have arrived.
+    fn receive(client: &Client, count: usize) -> String {
+        let mut received = Vec::new();
         let began = Instant::now();
         loop {
-            client.take_pushes(&mut heard);
-            let text = String::from_utf8_lossy(&heard);
+            client.take_pushes(&mut received);
+            let text = String::from_utf8_lossy(&received);
             if text.matches("message\r\n").count() >= count {
                 return text.into_owned();
             }
@@ -441,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_to_many_keeps_its_place_and_nobody_waits_for_it() {
+    fn a_large_fan_out_keeps_order_and_does_not_block() {
         let (clients, pubsub) = (Clients::default(), Arc::new(PubSub::new(1 << 20)));
         let mut many: Vec<_> = (0..MANY)
             .map(|_| pubsub.subscriptions(connect(&clients)))
@@ -460,15 +464,16 @@ mod tests {
                     channel: channel.as_bytes(),
                     text: text.as_bytes(),
                 };
-                assert_eq!(pubsub.deliver_and_count(&[message]), [reached]);
+                let counts = pubsub.deliver_all(&[message]).blocking_recv();
+                assert_eq!(counts, Ok(vec![reached]));
             }
         }
         for (number, client) in clients.list().iter().enumerate() {
-            let hears_few = number % 100 == 0;
-            let heard = hear(client, if hears_few { 100 } else { 50 });
-            let mut rest = heard.as_str();
+            let gets_few = number % 100 == 0;
+            let received = receive(client, if gets_few { 100 } else { 50 });
+            let mut rest = received.as_str();
             for number in 0..50 {
-                let channels: &[&str] = if hears_few { &["all", "few"] } else { &["all"] };
+                let channels: &[&str] = if gets_few { &["all", "few"] } else { &["all"] };
                 for channel in channels {
                     let text = number.to_string();
                     let end = format!("\r\n{channel}\r\n${}\r\n{text}\r\n", text.len());

@@ -1,15 +1,14 @@
 //! Batches the messages that clients publish without other commands: those of one pipeline, and then those of all connections of a thread.
 //!
-//! A batch costs a request and its receipts, whatever it carries. A connection takes no further command until its messages are
-//! answered, so batching changes neither their order nor that relative to its writes.
+//! Whatever its size, a batch costs one request to shard 0, and one receipt from each node with subscribers, which reports the number of
+//! receivers. A connection runs no further command until its messages are answered, so batching does not reorder its messages, either among
+//! themselves or relative to its writes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use base::Feature;
 use coordinator::Refusal;
-use coordinator::message::{self, Message as ToPeers};
 use runtime::{Core, Store};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::task::unconstrained;
@@ -21,7 +20,7 @@ const PIPELINE_MESSAGES: usize = 4096;
 const PIPELINE_BYTES: usize = 1 << 20;
 /// The limit of a batch that connections share.
 const SHARED_BYTES: usize = 256 << 10;
-/// Publishers wait while their node has this much in flight, so that no queue between nodes overflows.
+/// Publishers wait while their node has this many bytes in flight, so that no queue between nodes overflows.
 pub(super) const WINDOW_BYTES: usize = 8 << 20;
 
 /// The number of receivers of each message.
@@ -32,21 +31,16 @@ pub(crate) type Counts = Result<Vec<i64>, Refusal>;
 pub(crate) enum Path {
     /// Through the log of shard 0.
     Log,
-    /// There is no other node to agree with.
+    /// Directly, because the node has no peers.
     Local,
-    /// As calls to the connected nodes, before format 3.
-    Broadcast,
     /// The node has not joined a cluster, or not started its shards.
     None,
 }
 
 impl Path {
-    pub(crate) fn of(store: &Store, is_starting: impl FnOnce() -> bool) -> Path {
-        let is_ordered = store.format().has(Feature::OrderedMessages);
-        if store.shards() == 0 && (is_ordered || is_starting()) {
+    pub(crate) fn of(store: &Store) -> Path {
+        if store.shards() == 0 {
             Path::None
-        } else if !is_ordered {
-            Path::Broadcast
         } else if store.is_alone() {
             Path::Local
         } else {
@@ -81,7 +75,7 @@ impl Publications {
         self.silences.push(false);
     }
 
-    /// The last message gets no reply.
+    /// Suppresses the reply to the last message.
     pub(crate) fn silence_last(&mut self) {
         if let Some(last) = self.silences.last_mut() {
             *last = true;
@@ -89,33 +83,19 @@ impl Publications {
     }
 
     async fn send(&self, path: Path, pubsub: &PubSub, core: &Core) -> Counts {
-        let deliver = async |all: &[Message<'_>]| -> Counts {
-            let counts = unconstrained(pubsub.deliver_all(all))
-                .await
-                .or(Err(Refusal::Uncertain))?;
-            Ok(counts.into_iter().map(|count| count as i64).collect())
-        };
         match path {
             Path::Log => {
-                let _room = pubsub
+                let _permit = pubsub
                     .window
                     .acquire_many(self.batch.len().min(WINDOW_BYTES) as u32)
                     .await;
                 // Boxed, so that it does not enlarge every connection's future.
                 Box::pin(coordinator::pubsub::publish(core, &self.batch, self.len())).await
             }
-            Path::Local => deliver(&Message::all(&self.batch)).await,
-            Path::Broadcast => {
-                let messages = Message::all(&self.batch);
-                let mut counts = deliver(&messages).await?;
-                for answer in core
-                    .store()
-                    .broadcast(&ToPeers::Publish(messages).encode())
-                    .await
-                {
-                    message::add_counts(&answer, &mut counts);
-                }
-                Ok(counts)
+            Path::Local => {
+                let delivered = unconstrained(pubsub.deliver_all(&Message::all(&self.batch)));
+                let counts = delivered.await.or(Err(Refusal::Uncertain))?;
+                Ok(counts.into_iter().map(|count| count as i64).collect())
             }
             Path::None => Err(Refusal::Unreachable),
         }
@@ -123,12 +103,13 @@ impl Publications {
 }
 
 impl PubSub {
-    /// Adds room for messages that are batched with other commands, if there is some.
-    pub(crate) fn reserve(&self, bytes: usize, room: &mut Option<OwnedSemaphorePermit>) -> bool {
+    /// Reserves `bytes` of the window for messages that are batched with other commands, and adds them to `permit`. Returns false if they do
+    /// not fit.
+    pub(crate) fn reserve(&self, bytes: usize, permit: &mut Option<OwnedSemaphorePermit>) -> bool {
         let acquire = || Arc::clone(&self.batched_window).try_acquire_many_owned(bytes as u32);
-        match ((bytes <= PIPELINE_BYTES).then(acquire), room) {
-            (Some(Ok(more)), Some(room)) => room.merge(more),
-            (Some(Ok(more)), room) => *room = Some(more),
+        match ((bytes <= PIPELINE_BYTES).then(acquire), permit) {
+            (Some(Ok(more)), Some(permit)) => permit.merge(more),
+            (Some(Ok(more)), permit) => *permit = Some(more),
             _ => return false,
         }
         true

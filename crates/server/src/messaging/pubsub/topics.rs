@@ -1,4 +1,4 @@
-//! Channels and patterns, and who listens to them on this node.
+//! Channels and patterns, and their subscribers on this node.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Kind;
 use crate::clients::Client;
 
-/// Those who listen to one thing, by the id of the client, each with the number of its subscription.
+/// The subscribers of one channel or pattern by client id, each with the sequence number of its subscription.
 type Listeners = BTreeMap<u64, (u64, Arc<Client>)>;
 
 /// A channel or a pattern.
@@ -18,7 +18,7 @@ pub(super) fn weight(pattern: &[u8]) -> usize {
     pattern.len() + 4
 }
 
-/// See the module.
+/// The subscribers of each channel, pattern and shard channel.
 #[derive(Default)]
 pub(super) struct Topics {
     of_kind: [BTreeMap<Name, Listeners>; 3],
@@ -29,7 +29,7 @@ pub(super) struct Topics {
 }
 
 impl Topics {
-    /// How many listen to that.
+    /// The number of subscribers of `name`.
     pub(super) fn count(&self, kind: Kind, name: &[u8]) -> usize {
         self.of_kind[kind as usize]
             .get(name)
@@ -40,7 +40,7 @@ impl Topics {
         self.listeners_after(kind, name, 0, self.newest)
     }
 
-    /// Those with a higher id than `after`, by that id, whose subscription is not later than `newest`.
+    /// The subscribers with a higher id than `after`, in id order, whose subscription is not later than `newest`.
     pub(super) fn listeners_after(
         &self,
         kind: Kind,
@@ -56,7 +56,7 @@ impl Topics {
             .filter_map(move |(_, (number, client))| (*number <= newest).then_some(client))
     }
 
-    /// What somebody listens to.
+    /// The names of this kind that have subscribers.
     pub(super) fn names(&self, kind: Kind) -> impl Iterator<Item = &[u8]> {
         self.of_kind[kind as usize].keys().map(|name| &**name)
     }
@@ -67,7 +67,7 @@ impl Topics {
         Some((name, listeners.len()))
     }
 
-    /// The same for the patterns from `first` on.
+    /// The patterns from `first` on, each with its number of subscribers.
     pub(super) fn patterns_from(
         &self,
         first: &[u8],
@@ -77,7 +77,7 @@ impl Topics {
         patterns.map(|(name, listeners)| (name, listeners.len()))
     }
 
-    /// A client listens to it from now on.
+    /// Subscribes the client to `name`.
     pub(super) fn add(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         if kind == Kind::Pattern && self.count(kind, name) == 0 {
             self.pattern_weight += weight(name);
@@ -89,7 +89,7 @@ impl Topics {
             .insert(client.id, (self.newest, Arc::clone(client)));
     }
 
-    /// A client no longer listens to it.
+    /// Unsubscribes the client from `name`.
     pub(super) fn remove(&mut self, kind: Kind, name: &[u8], client: &Arc<Client>) {
         let names = &mut self.of_kind[kind as usize];
         if let Some(listeners) = names.get_mut(name) {

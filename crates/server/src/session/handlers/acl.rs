@@ -1,14 +1,14 @@
-//! ACL: users, what they may do, and what they were denied.
+//! ACL: users, their permissions, and the log of denials.
 //!
-//! Users hold for the whole cluster and are kept with its settings; what was denied, each node tells of itself.
+//! Users are stored with the cluster's settings and apply to all nodes. Each node has its own `ACL LOG`.
 
 use std::borrow::Cow;
 
 use base::lock;
-use commands::permission::Denied;
-use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::acl::{DEFAULT, Selector, User, setting_of};
 use coordinator::settings::UserChange;
+use engine::permission::Denied;
+use engine::{Categories, Flags, Reply, Role, Spec, Traits};
 
 use super::argument::{
     NOT_AN_INTEGER, bulk, is, map, number, parse_integer, refusal, shown, too_many, word,
@@ -16,8 +16,7 @@ use super::argument::{
 use super::config::Configure;
 use super::{ADMINISTRATION, CATALOG, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
 use crate::access::log::Entry;
-use crate::format1;
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -26,7 +25,7 @@ const SUBCOMMAND: Spec = Spec {
     ..ADMINISTRATION
 };
 
-/// Subcommands that are for everybody.
+/// The base spec of the subcommands that are not administrative.
 const OPEN: Spec = Spec {
     flags: Flags::NOSCRIPT.with(Flags::LOADING).with(Flags::STALE),
     complexity: "O(1)",
@@ -192,7 +191,7 @@ fn categories(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
 }
 
-/// The name of a user, if it may be one.
+/// Validates a user name.
 fn user_name(name: &[u8]) -> Result<&str, Reply<'static>> {
     match std::str::from_utf8(name) {
         Ok(name) if !name.contains(|char: char| char.is_ascii_whitespace() || char == '\0') => {
@@ -215,15 +214,10 @@ fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         rules: args[3..].iter().map(|rule| rule.to_vec()).collect(),
         all_channels: session.shared.settings.text_of("acl-pubsub-default") == "allchannels",
     };
-    if let Some(refusal) =
-        format1::rules_refusal(&args[3..], &CATALOG, session.shared.store().format())
-    {
-        return refusal;
-    }
     if let Err(refusal) = change.resolve(&session.shared.users) {
         return refusal;
     }
-    session.ask(Asked::Configure(Configure::of_user(change)))
+    session.defer_reply(Deferred::Configure(Configure::of_user(change)))
 }
 
 fn delete(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -242,7 +236,7 @@ fn delete(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
     let changes = names.iter().map(|name| (setting_of(name), None));
     let change = Configure::of(changes.collect(), names.len().into());
-    session.ask(Asked::Configure(change))
+    session.defer_reply(Deferred::Configure(change))
 }
 
 fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -301,8 +295,8 @@ fn dry_run(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
 }
 
-/// Bits of a password: those that were asked for at most, and those that are given without a number.
-const MOST_BITS: i64 = 4096;
+/// The maximum and the default number of bits for `ACL GENPASS`.
+const BITS_MAX: i64 = 4096;
 const BITS: i64 = 256;
 
 fn generate_password(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -314,7 +308,7 @@ fn generate_password(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         },
         _ => return super::argument::SYNTAX,
     };
-    if !(1..=MOST_BITS).contains(&bits) {
+    if !(1..=BITS_MAX).contains(&bits) {
         return refusal(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to 4096",
         );
@@ -347,7 +341,7 @@ fn log(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     };
     let now = session.shared.now();
     let entries = lock(&session.shared.acl_log).newest(count).into_iter();
-    let told = |entry: Entry| {
+    let entry_reply = |entry: Entry| {
         let age = now.since(entry.at).as_secs_f64();
         map(vec![
             ("count", number(entry.count)),
@@ -362,5 +356,5 @@ fn log(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             ("timestamp-last-updated", number(entry.at.millis())),
         ])
     };
-    Reply::Array(entries.map(told).collect())
+    Reply::Array(entries.map(entry_reply).collect())
 }

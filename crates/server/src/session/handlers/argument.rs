@@ -1,28 +1,28 @@
-//! How arguments are read, with the refusals that go with it.
+//! Argument parsing, common errors and reply constructors for the handlers.
 
 use std::borrow::Cow;
 
-use commands::Reply;
+use engine::Reply;
 pub(super) use keyspace::number_of as parse_integer;
 
 pub(super) const NOT_AN_INTEGER: Reply<'static> =
     refusal("ERR value is not an integer or out of range");
 pub(super) const SYNTAX: Reply<'static> = refusal("ERR syntax error");
 
-/// A refusal with a text that is known beforehand.
+/// An error reply with a constant text.
 pub(super) const fn refusal(text: &'static str) -> Reply<'static> {
     Reply::Error(Cow::Borrowed(text))
 }
 
-/// Whether the argument is that word, in any case.
+/// Whether the argument equals `word`, ignoring case.
 pub(super) fn is(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 
-/// `ON` or `OFF`.
+/// Parses `ON` or `OFF`.
 ///
 /// # Errors
-/// The refusal of any other word.
+/// A syntax error for any other word.
 pub(super) fn on_off(arg: &[u8]) -> Result<bool, Reply<'static>> {
     match arg {
         _ if is(arg, "on") => Ok(true),
@@ -31,7 +31,7 @@ pub(super) fn on_off(arg: &[u8]) -> Result<bool, Reply<'static>> {
     }
 }
 
-/// An argument as a message can show it: up to the first NUL.
+/// An argument as text for an error message, up to its first NUL.
 pub(super) fn shown(arg: &[u8]) -> Cow<'_, str> {
     let text = arg.split(|&byte| byte == 0).next().unwrap_or_default();
     String::from_utf8_lossy(text)

@@ -1,13 +1,13 @@
 //! HELLO and AUTH.
 
-use commands::{Reply, Spec, Traits};
 use coordinator::acl::DEFAULT;
+use engine::{Reply, Spec, Traits};
 use resp::Protocol;
 
 use super::argument::{SYNTAX, is, map, parse_integer, refusal, shown, word};
 use super::client::name_refusal;
 use super::connection::{CONNECTION, UNGUARDED};
-use super::{SessionCommand, modules, redis_version};
+use super::{REDIS_VERSION, SessionCommand, modules};
 use crate::session::Session;
 
 const WRONG_PASSWORD: Reply<'static> =
@@ -57,7 +57,7 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
     let mut credentials = None;
     let mut name = None;
-    // All options are looked at before any takes effect.
+    // All options are validated before any takes effect.
     loop {
         options = match options {
             [] => break,
@@ -93,7 +93,7 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         );
     }
     if let Some(name) = name {
-        session.client().described().name = shown(name).into_owned();
+        session.client().info().name = shown(name).into_owned();
     }
     session.replies.set_protocol(protocol);
     let version = match protocol {
@@ -109,11 +109,11 @@ fn hello(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     };
     let modules = match session.is_on_sentinel_port() {
         true => Reply::Array(Vec::new()),
-        false => modules::list(session.shared.store().format()),
+        false => modules::list(),
     };
     map(vec![
         ("server", word("redis")),
-        ("version", word(redis_version(&session.shared))),
+        ("version", word(REDIS_VERSION)),
         ("proto", Reply::Integer(version)),
         ("id", Reply::Integer(id)),
         ("mode", word(mode)),
@@ -141,8 +141,7 @@ fn auth(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
 }
 
-/// Whether user and password are right; then the session is that user's. A failure takes nothing from a session that was
-/// authenticated before.
+/// Checks the credentials, and on success switches the session to that user. A failure leaves an earlier login in place.
 pub(crate) fn authenticate(
     session: &mut Session,
     name: &[u8],

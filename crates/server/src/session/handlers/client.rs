@@ -1,4 +1,4 @@
-//! CLIENT: what a client says about itself, and what others may see of it and do to it.
+//! CLIENT: names, inspects and controls client connections.
 
 mod filters;
 mod list;
@@ -9,13 +9,13 @@ pub(crate) use list::line;
 pub(crate) use query::{ClientsQuery, answer_clients};
 
 use base::Timestamp;
-use commands::{Categories, Flags, Reply, Role, Spec, Traits};
 use coordinator::message::{ClientAction, Message};
 use coordinator::pause::{Mode, Pauses};
+use engine::{Categories, Flags, Reply, Role, Spec, Traits};
 
 use super::argument::{SYNTAX, bulk, is, on_off, parse_integer, refusal, shown};
 use super::{CONTAINER, SessionCommand, connection_help, run_subcommand, specs_with};
-use crate::session::{Asked, Session, Silence};
+use crate::session::{Deferred, ReplyMode, Session};
 
 const NAME_REFUSED: Reply<'static> =
     refusal("ERR Client names cannot contain spaces, newlines or special characters.");
@@ -82,7 +82,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..SUBCOMMAND
         },
         run: |session, args| {
-            session.client().described().follows_redirects |=
+            session.client().info().follows_redirects |=
                 args[2..].iter().any(|word| is(word, "redirect"));
             Reply::Ok
         },
@@ -293,10 +293,10 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// The most bytes of what a client says about itself; all of it is kept for as long as the connection.
+/// The maximum length of a client's name, library name and library version, which are kept for the life of the connection.
 const WORD_BYTES: usize = 1024;
 
-/// The refusal of a name that a client may not have.
+/// The error for an invalid client name, if it is invalid.
 pub(super) fn name_refusal(name: &[u8]) -> Option<Reply<'static>> {
     if name.len() > WORD_BYTES {
         return Some(NAME_TOO_LONG);
@@ -304,7 +304,7 @@ pub(super) fn name_refusal(name: &[u8]) -> Option<Reply<'static>> {
     (!is_plain(name)).then_some(NAME_REFUSED)
 }
 
-/// Whether a word is fit for `CLIENT LIST`: nothing but visible ASCII.
+/// Whether a word can appear in `CLIENT LIST`: it has only visible ASCII.
 fn is_plain(word: &[u8]) -> bool {
     word.iter().all(u8::is_ascii_graphic)
 }
@@ -315,11 +315,11 @@ fn id(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
 
 fn get_name(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let client = session.client();
-    let described = client.described();
-    if described.name.is_empty() {
+    let info = client.info();
+    if info.name.is_empty() {
         Reply::Null
     } else {
-        bulk(described.name.as_str())
+        bulk(info.name.as_str())
     }
 }
 
@@ -327,7 +327,7 @@ fn set_name(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if let Some(refusal) = name_refusal(args[2]) {
         return refusal;
     }
-    session.client().described().name = shown(args[2]).into_owned();
+    session.client().info().name = shown(args[2]).into_owned();
     Reply::Ok
 }
 
@@ -337,10 +337,10 @@ fn set_info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         session.state.access.note_probe();
     }
     let client = session.client();
-    let mut described = client.described();
+    let mut info = client.info();
     let noted = match attribute {
-        _ if is(attribute, "lib-name") => &mut described.library_name,
-        _ if is(attribute, "lib-ver") => &mut described.library_version,
+        _ if is(attribute, "lib-name") => &mut info.library_name,
+        _ if is(attribute, "lib-ver") => &mut info.library_version,
         _ => {
             return Reply::error(format_args!(
                 "ERR Unrecognized option '{}'",
@@ -366,7 +366,7 @@ fn set_info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
 
 fn no_evict(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match on_off(args[2]) {
-        Ok(on) => session.client().described().no_evict = on,
+        Ok(on) => session.client().info().no_evict = on,
         Err(refusal) => return refusal,
     }
     Reply::Ok
@@ -376,7 +376,7 @@ fn no_touch(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match on_off(args[2]) {
         Ok(on) => {
             session.state.no_touch = on;
-            session.client().described().no_touch = on;
+            session.client().info().no_touch = on;
         }
         Err(refusal) => return refusal,
     }
@@ -402,7 +402,7 @@ fn unblock(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             true => ClientAction::Unblock,
             false => ClientAction::EndWait,
         };
-        return session.ask(Asked::Client(what, id));
+        return session.defer_reply(Deferred::Client(what, id));
     }
     let client = clients.get(id);
     let was_blocked = client.is_some_and(|client| client.unblock(with_error));
@@ -435,17 +435,17 @@ fn change_pause(
         pauses.announce(now)
     });
     match session.shared.store().has_peers() {
-        true => session.ask(Asked::Pause(Message::Pause(announcement).encode())),
+        true => session.defer_reply(Deferred::Pause(Message::Pause(announcement).encode())),
         false => Reply::Ok,
     }
 }
 
-/// What this decides holds for its own reply as well.
+/// `CLIENT REPLY`. The new mode also applies to this command's own reply.
 fn reply(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args[2] {
-        mode if is(mode, "on") => session.replies.set_silence(Silence::None),
-        mode if is(mode, "off") => session.replies.set_silence(Silence::All),
-        mode if is(mode, "skip") => session.replies.set_silence(Silence::Next),
+        mode if is(mode, "on") => session.replies.set_reply_mode(ReplyMode::On),
+        mode if is(mode, "off") => session.replies.set_reply_mode(ReplyMode::Off),
+        mode if is(mode, "skip") => session.replies.set_reply_mode(ReplyMode::Skip),
         _ => return SYNTAX,
     }
     Reply::Ok

@@ -1,12 +1,12 @@
 //! CLUSTER and ASKING. They work on `redis.cluster_port`; on the other ports a node is a standalone Redis.
 
 use base::Slot;
-use commands::{Flags, Reply, Spec};
 use coordinator::cluster::{FanOut, Topology};
+use engine::{Flags, Reply, Spec};
 
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal, word};
 use super::{CONTAINER, Run, SessionCommand, help_of, run_subcommand, specs};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const DISABLED: Reply<'static> = refusal("ERR This instance has cluster support disabled");
 
@@ -86,7 +86,7 @@ const fn command(
     }
 }
 
-/// A management subcommand of Redis or Valkey. It has a record so that their ACL rules are valid here.
+/// A management subcommand of Redis or Valkey. It has a spec so that their ACL rules are valid here.
 const fn unsupported(name: &'static str) -> SessionCommand {
     const REFUSAL: Reply<'static> = refusal(
         "ERR this CLUSTER subcommand is not supported: manage nodes and shards with PICCOLO",
@@ -211,7 +211,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         "",
         "Lists each range of slots with its primary and replicas.",
         |session, _| {
-            let is_anonymous = session.client.described().is_anonymous();
+            let is_anonymous = session.client.info().is_anonymous();
             describe(session, |it| it.slots(is_anonymous))
         },
     ),
@@ -254,12 +254,14 @@ fn keys_in_slot(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             Some(_) => "ERR Invalid slot or number of keys",
         });
     };
-    // Tools take a key on a second primary for a sign of a broken cluster.
+    // Tools treat a key that two primaries report as a sign of a broken cluster.
     if topology.is_up() && !topology.answers_for(slot) {
         return limit.map_or(Reply::Integer(0), |_| Reply::Array(Vec::new()));
     }
-    session.ask(Asked::FanOut(Box::new(FanOut::keys_in_slot(slot, limit))));
-    // Only a transaction, which cannot wait, shows this reply.
+    session.defer_reply(Deferred::FanOut(Box::new(FanOut::keys_in_slot(
+        slot, limit,
+    ))));
+    // The deferred command's reply replaces this one, except in a transaction, which does not await it.
     refusal("ERR Command not allowed inside a transaction")
 }
 

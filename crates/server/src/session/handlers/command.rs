@@ -1,8 +1,8 @@
-//! COMMAND: what there is to know about commands, from their records.
+//! COMMAND: describes the commands, from their specs.
 
 mod describe;
 
-use commands::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
+use engine::{Categories, Flags, Reply, Spec, Traits, getkeys, glob};
 
 use super::argument::{SYNTAX, bulk, is};
 use super::{CATALOG, SessionCommand, all, connection_help, modules, run_subcommand, specs_with};
@@ -111,7 +111,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
 
 /// Every command of this node without its subcommands.
 fn top_level() -> impl Iterator<Item = &'static Spec> {
-    let of_data = commands::COMMANDS.iter().map(|command| &command.spec);
+    let of_data = engine::COMMANDS.iter().map(|command| &command.spec);
     of_data.chain(all().map(|command| &command.spec))
 }
 
@@ -137,28 +137,25 @@ fn info(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     })
 }
 
-fn docs(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
-    let (names, format) = (&args[2..], session.shared.store().format());
+fn docs(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+    let names = &args[2..];
     if names.is_empty() {
-        return describe::docs(top_level(), format);
+        return describe::docs(top_level());
     }
-    describe::docs(
-        names.iter().filter_map(|name| CATALOG.by_name(name)),
-        format,
-    )
+    describe::docs(names.iter().filter_map(|name| CATALOG.by_name(name)))
 }
 
-fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
+fn list(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let name = |spec: &Spec| bulk(spec.name);
     let (kind, wanted) = match args[2..] {
         [] => return Reply::Array(every().map(name).collect()),
         [word, kind, wanted] if is(word, "filterby") => (kind, wanted),
         _ => return SYNTAX,
     };
-    let (names, format) = (every(), session.shared.store().format());
+    let names = every();
     Reply::Array(match kind {
         _ if is(kind, "module") => names
-            .filter(|spec| modules::of_command(spec, format).is_some_and(|it| is(wanted, it)))
+            .filter(|spec| modules::of_command(spec).is_some_and(|it| is(wanted, it)))
             .map(name)
             .collect(),
         _ if is(kind, "aclcat") => match Categories::by_name(wanted) {

@@ -1,6 +1,6 @@
 //! COMMANDLOG, Valkey's name for the slow log. Its logs of large requests and replies do not exist here.
 
-use commands::Spec;
+use engine::Spec;
 
 use super::argument::{is, parse_integer, refusal};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, slowlog, specs};

@@ -2,16 +2,15 @@
 
 pub(super) mod parameters;
 
-use commands::settings::check_db_count;
-use commands::{Reply, Role, Spec, Traits, glob};
 use coordinator::settings::{Changes, UserChange, change, change_at};
 use coordinator::{Replicas, refusals};
+use engine::settings::check_db_count;
+use engine::{Reply, Role, Spec, Traits, glob};
 use runtime::Core;
 
 use super::argument::{SYNTAX, bulk, shown};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::format1;
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::settings::check_protection;
 use crate::settings::output_limits::{self, OutputLimits};
 use crate::settings::table::{self, SETTINGS, Setting};
@@ -85,12 +84,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// What a name of Redis's configuration stands for.
+/// The target of a `CONFIG` parameter name.
 #[derive(Clone, Copy)]
 enum Known {
-    /// It concerns this node alone.
+    /// A parameter of this node only.
     Node(&'static Parameter),
-    /// It holds for the whole cluster.
+    /// A setting of the whole cluster.
     Cluster(&'static Setting),
 }
 
@@ -111,7 +110,7 @@ impl Known {
     fn value(self, shared: &Shared) -> String {
         match self {
             Known::Node(parameter) => (parameter.get)(shared),
-            // Which one it is, nobody knows.
+            // Only the password's hash is stored.
             Known::Cluster(setting) if setting.name == "requirepass" => {
                 let password = shared.settings.password();
                 password.map_or_else(String::new, |_| HIDDEN.into())
@@ -122,17 +121,12 @@ impl Known {
                     OutputLimits::configured(config.output_limit_bytes, config.pubsub_limit_bytes);
                 shared.settings.output_limits().or(own).to_string()
             }
-            Known::Cluster(setting) => {
-                match format1::fixed_setting(setting.name, shared.store().format()) {
-                    Some(value) => value.to_string(),
-                    None => shared.settings.text(setting),
-                }
-            }
+            Known::Cluster(setting) => shared.settings.text(setting),
         }
     }
 }
 
-/// All names, former ones too.
+/// All parameter names, including former ones.
 fn names() -> impl Iterator<Item = &'static str> {
     let of_node = PARAMETERS.iter().map(|parameter| parameter.name);
     let of_cluster = SETTINGS
@@ -141,7 +135,7 @@ fn names() -> impl Iterator<Item = &'static str> {
     of_node.chain(of_cluster).filter(|name| !name.is_empty())
 }
 
-/// Stands for a password. Who sets it changes nothing, so that a copy of all settings can be set again.
+/// The placeholder for a password. Setting it changes nothing, so that the output of `CONFIG GET *` can be set again.
 const HIDDEN: &str = "(hidden)";
 
 fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -170,13 +164,13 @@ fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     Reply::Map(pairs.collect())
 }
 
-/// What a `CONFIG SET` changes, once all of it has been found to be in order.
+/// A validated change of settings or users.
 pub(crate) struct Configure {
-    /// What the client is told once it is done.
+    /// The reply on success.
     reply: Reply<'static>,
     cluster: Changes,
     user: Option<UserChange>,
-    /// For this node.
+    /// A new `maxclients`, for this node only.
     max_clients: Option<usize>,
 }
 
@@ -199,8 +193,8 @@ impl Configure {
         }
     }
 
-    /// Changes all of it, or nothing.
-    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+    /// Applies all changes, or none.
+    pub(crate) async fn execute(self, server: &CoreServer) -> Reply<'static> {
         let changed = change_cluster(&server.core, &server.shared, self.cluster, self.user).await;
         if changed != Reply::Ok {
             return changed;
@@ -222,7 +216,8 @@ async fn change_cluster(
         (None, _) if changes.is_empty() => Reply::Ok,
         (_, 0) => refusals::no_shards(&core.unavailable()),
         (Some(user), shards) => user.apply(core, shards, &shared.users).await,
-        // The classes that it does not name keep their limits, also those of a concurrent change.
+        // A value of `client-output-buffer-limit` may name only some client classes, so it is merged with the stored value. The change is
+        // retried if the settings have changed meanwhile, so that the other classes keep their latest limits.
         (None, shards)
             if let Some(at) = changes.iter().position(|it| it.0 == output_limits::NAME) =>
         {
@@ -269,23 +264,14 @@ pub(super) fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let names = pairs.iter().map(|[name, _]| shown(name));
     let names: Vec<_> = names.collect();
     tracing::info!(settings = names.join(" "), "a client is changing settings");
-    session.ask(Asked::Configure(change))
+    session.defer_reply(Deferred::Configure(change))
 }
 
 impl Configure {
-    /// Adds a change, or says why it is refused.
+    /// Adds a change, or returns the reason why it is refused.
     fn add(&mut self, known: Known, value: &[u8], shared: &Shared) -> Result<(), String> {
         let format = shared.store().format();
         let parameter = match known {
-            Known::Cluster(setting) if format1::fixed_setting(setting.name, format).is_some() => {
-                // A copy of all settings can be set again.
-                if setting.form.read(value)? == known.value(shared) {
-                    return Ok(());
-                }
-                return Err(format!(
-                    "it is fixed while the cluster uses format {format}; upgrade all nodes first"
-                ));
-            }
             Known::Cluster(setting) => {
                 if value != HIDDEN.as_bytes() || known.value(shared) != HIDDEN {
                     let text = setting.form.read(value)?;
@@ -294,8 +280,8 @@ impl Configure {
                         Some(text.as_bytes()),
                         shared.settings.db_count(),
                     )?;
-                    let allowed = format1::check_setting(setting.name, &text, format);
-                    // A copy of all settings can be set again.
+                    let allowed = setting.check_format(format);
+                    // The current value is accepted, so that the output of `CONFIG GET *` can be set again.
                     if text != known.value(shared) {
                         allowed?;
                         check_protection(setting.name, &text, shared.cluster().voters)?;
@@ -328,7 +314,8 @@ impl Configure {
     }
 }
 
-/// The settings of the cluster are durable already. `maxclients` is the only other one that can change.
+/// `CONFIG REWRITE`. It writes nothing, because the cluster's settings are already durable. It fails if a restart would lose a change: that
+/// of `maxclients`, or of a setting that the node's `redis.conf` or command line sets at every start.
 fn rewrite(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let shared = &session.shared;
     let overridden = shared.config.initial_settings.overridden(&shared.settings);

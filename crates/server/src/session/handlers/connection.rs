@@ -1,7 +1,7 @@
 //! Commands about the connection itself: PING, ECHO, SELECT, QUIT, RESET.
 
 use base::Db;
-use commands::{Categories, DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
+use engine::{Categories, DB_OUT_OF_RANGE, Flags, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, bulk, parse_integer, refusal};
@@ -15,7 +15,7 @@ pub(super) const CONNECTION: Spec = Spec {
     ..Spec::EMPTY
 };
 
-/// What may be said before the password.
+/// The flags of commands that are allowed before authentication.
 pub(super) const UNGUARDED: Flags = Flags::NOSCRIPT
     .with(Flags::LOADING)
     .with(Flags::STALE)
@@ -96,8 +96,8 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
 
 fn ping(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args {
-        // What a subscriber gets in RESP2 looks like a message.
-        [_, rest @ ..] if session.listens_only() && rest.len() < 2 => {
+        // In RESP2, a subscriber's reply has the shape of a message.
+        [_, rest @ ..] if session.is_resp2_subscriber() && rest.len() < 2 => {
             let message = rest.first().copied().unwrap_or_default();
             Reply::Array(vec![bulk(*b"pong"), bulk(message)])
         }
@@ -124,10 +124,10 @@ fn select(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     }
 }
 
-/// The database that SELECT with that argument chooses.
+/// Parses the argument of `SELECT`.
 ///
 /// # Errors
-/// Its refusal.
+/// The error reply for an invalid or out-of-range index.
 pub(crate) fn selected(session: &Session, arg: &[u8]) -> Result<Db, Reply<'static>> {
     let number = parse_integer(arg).ok_or(NOT_AN_INTEGER)?;
     if i32::try_from(number).is_err() {

@@ -1,13 +1,13 @@
-//! DEBUG: what client libraries and their tests need of it. All else looks into a Redis, and there is none.
+//! DEBUG: the subcommands that client libraries and their tests need. The others inspect Redis internals, and are refused.
 
 use std::time::Duration;
 
-use commands::{Reply, Spec};
+use engine::{Reply, Spec};
 use resp::Protocol;
 
 use super::argument::{is, refusal, shown, verbatim, word};
 use super::{ADMINISTRATION, SessionCommand};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     spec: Spec {
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     run: debug,
 }];
 
-/// Nobody waits longer.
+/// The limit of `DEBUG SLEEP`.
 const SLEEP_SECONDS: f64 = 3600.0;
 
 fn debug(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -33,7 +33,7 @@ fn debug(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             else {
                 return refusal("ERR the time to sleep must be between 0 and 3600 seconds");
             };
-            session.ask(Asked::Sleep(Duration::from_secs_f64(seconds)))
+            session.defer_reply(Deferred::Sleep(Duration::from_secs_f64(seconds)))
         }
         [subcommand, kind] if is(subcommand, "protocol") => {
             match (is(kind, "push"), session.replies.protocol) {
@@ -43,7 +43,7 @@ fn debug(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
                     // Despite its text, Redis 8.8 sends the reply first.
                     session
                         .replies
-                        .several
+                        .leading
                         .push(word("Some real reply following the push reply"));
                     Reply::Push(news)
                 }

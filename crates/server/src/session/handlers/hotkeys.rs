@@ -1,6 +1,6 @@
-//! HOTKEYS, which is refused: a key's commands run on several nodes, and none of them measures its share.
+//! HOTKEYS, which is refused: the commands on a key run on several nodes, and no node measures time or traffic per key.
 
-use commands::Spec;
+use engine::Spec;
 
 use super::argument::refusal;
 use super::{ADMINISTRATION, SessionCommand, help_of, run_subcommand, specs};

@@ -1,25 +1,25 @@
-//! INFO: the figures of the node, section by section.
+//! INFO: the node's metrics, by section.
 //!
-//! Only what is true here is told: a field of Redis that this node has no figure for is left out
-//! rather than made up.
+//! A Redis field for which this node has no true value is omitted.
 
 mod cluster;
 mod sections;
 mod sentinel;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write;
 use std::sync::Arc;
 
 use base::ShardId;
-use commands::keysizes::KEYSIZES;
-use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::cluster::Topology;
 use coordinator::key_counts::KeyCounts;
 use coordinator::replication;
+use engine::keysizes::KEYSIZES;
+use engine::{Categories, Flags, Reply, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::{is, verbatim};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::shared::{CoreServer, Shared};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
@@ -45,11 +45,11 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
     run: info,
 }];
 
-/// A part of the answer.
+/// A section of the reply.
 struct Section {
-    /// What its head says; it is asked for by this name in any case.
+    /// The heading, which also selects the section, ignoring case.
     title: &'static str,
-    /// Whether it is told to whom asks for nothing in particular.
+    /// Whether `INFO` without arguments includes the section.
     default: bool,
     /// Whether it describes the replicas' data.
     shows_writes: bool,
@@ -85,7 +85,7 @@ const KEYSPACE: &str = "Keyspace";
 /// As in Redis, `INFO modules` includes this section.
 const SEARCH: &str = "Search";
 
-/// In the order of the answer. Each is part of `all` and `everything`.
+/// The sections in reply order. Each is part of `all` and `everything`.
 const SECTIONS: &[Section] = &[
     section("Server", sections::server),
     section("Clients", sections::clients),
@@ -105,16 +105,24 @@ const SECTIONS: &[Section] = &[
     section(SEARCH, sections::search).on_request(),
 ];
 
-/// The text of an answer, in lines of `name:value`.
+/// Most sections are shorter.
+const SECTION_BYTES: usize = 1 << 10;
+
+/// The text of a section, in lines of `name:value`.
 #[derive(Default)]
 struct Fields(String);
 
 impl Fields {
     /// Appends a field. Line ends in the value, which may come from another node, become spaces.
     fn put(&mut self, name: &str, value: impl std::fmt::Display) {
-        let start = self.0.len() + name.len() + 1;
-        self.0.push_str(&format!("{name}:{value}"));
-        if self.0[start..].contains(['\r', '\n']) {
+        self.0.push_str(name);
+        self.0.push(':');
+        let start = self.0.len();
+        write!(self.0, "{value}").expect("a string takes any text");
+        if self.0[start..]
+            .bytes()
+            .any(|it| matches!(it, b'\r' | b'\n'))
+        {
             let value = self.0.split_off(start);
             self.0.push_str(&value.replace(['\r', '\n'], " "));
         }
@@ -163,12 +171,13 @@ fn info(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if info.missing.is_empty() && !info.catches_up {
         return verbatim(info.text(&shared));
     }
-    // The rest of a transaction runs before the wait, and may reset the counters.
+    // Render the sections that need no wait now. In a transaction, the later commands run before the deferred part of `INFO`, and may reset
+    // the counters.
     for section in info.sections.iter().filter(|it| !it.shows_writes) {
         let fields = info.fields(section, &shared);
         info.rendered.insert(section.title, fields);
     }
-    session.ask(Asked::Info(Box::new(info)))
+    session.defer_reply(Deferred::Info(Box::new(info)))
 }
 
 /// The text of all sections, with the keys of this node's replicas only.
@@ -189,14 +198,15 @@ pub(crate) struct Info {
     counts: KeyCounts,
     /// The shards whose keys are still to be counted.
     missing: BTreeSet<ShardId>,
-    /// It first waits for this node's followers.
+    /// Whether the reply waits until this node's follower replicas have caught up with their leaders, so that it reflects the client's own
+    /// writes.
     catches_up: bool,
     /// The sections that did not have to wait, by title.
     rendered: BTreeMap<&'static str, Fields>,
 }
 
 impl Info {
-    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+    pub(crate) async fn execute(mut self, server: &CoreServer) -> Reply<'static> {
         let (shared, core) = (&server.shared, &*server.core);
         if self.catches_up {
             Box::pin(replication::catch_up(core)).await;
@@ -215,7 +225,8 @@ impl Info {
     }
 
     fn fields(&self, section: &Section, shared: &Shared) -> Fields {
-        let mut fields = Fields(format!("# {}\r\n", section.title));
+        let mut fields = Fields(String::with_capacity(SECTION_BYTES));
+        fields.0.extend(["# ", section.title, "\r\n"]);
         match &self.topology {
             _ if section.title == KEYSPACE => sections::keyspace(self.counts.clone(), &mut fields),
             Some(topology) => cluster::write(section, shared, topology, &mut fields),

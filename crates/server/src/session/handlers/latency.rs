@@ -1,6 +1,6 @@
-//! LATENCY: when something took long, and how long commands take.
+//! LATENCY: latency spikes and command latency histograms.
 
-use commands::{Reply, Spec, Traits};
+use engine::{Reply, Spec, Traits};
 
 use super::argument::{is, map, number, verbatim, word};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
@@ -86,12 +86,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
         },
         run: |session, _| {
             let events = session.shared.latency.events().into_iter();
-            let told = events.map(|(name, event)| {
+            let reported = events.map(|(name, event)| {
                 let (second, millis) = event.last();
                 let numbers = [second, millis, event.longest].map(number);
                 Reply::Array([word(name)].into_iter().chain(numbers).collect())
             });
-            Reply::Array(told.collect())
+            Reply::Array(reported.collect())
         },
     },
     SessionCommand {
@@ -108,10 +108,10 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// Of a container, all subcommands are told.
+/// `LATENCY HISTOGRAM`. The name of a container selects all its subcommands.
 fn histogram(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let calls = session.shared.metrics.totals().calls;
-    let told = |name: &str| match args[2..] {
+    let reported = |name: &str| match args[2..] {
         [] => true,
         ref wanted => wanted.iter().any(|wanted| {
             let container = name
@@ -121,14 +121,15 @@ fn histogram(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         }),
     };
     let calls = calls.into_iter();
-    let told = calls.filter(|(name, command)| command.nanos > 0 && told(name));
+    let reported = calls.filter(|(name, command)| command.nanos > 0 && reported(name));
     Reply::Map(
-        told.map(|(name, command)| (word(name), figures(&command)))
+        reported
+            .map(|(name, command)| (word(name), metrics(&command)))
             .collect(),
     )
 }
 
-fn figures(command: &CommandTotals) -> Reply<'static> {
+fn metrics(command: &CommandTotals) -> Reply<'static> {
     let limits = command.latencies.by_doubling().into_iter();
     let limits = limits.map(|(micros, calls)| (number(micros), number(calls)));
     map(vec![
@@ -137,7 +138,7 @@ fn figures(command: &CommandTotals) -> Reply<'static> {
     ])
 }
 
-/// Lines of this many samples, the newest to the right.
+/// The graph's width in samples, with the newest on the right.
 const WIDTH: usize = 80;
 const HEIGHT: u64 = 4;
 

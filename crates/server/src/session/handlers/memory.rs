@@ -1,10 +1,10 @@
-//! MEMORY: what the data takes. `MEMORY USAGE` is asked of the shard that has the key.
+//! MEMORY: reports the node's memory use. `MEMORY USAGE` runs on the shard that owns the key.
 
-use commands::{Flags, KeyFlags, KeySpec, Reply, Spec};
+use engine::{Flags, KeyFlags, KeySpec, Reply, Spec};
 
 use super::argument::{is, map, number, verbatim, word};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -20,7 +20,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
         since: "4.0.0",
         summary: "Reports memory usage.",
         subcommands: &specs::<{ SUBCOMMANDS.len() }>(SUBCOMMANDS),
-        on_data: |args| is(args.get(1)?, "usage").then_some(&commands::memory::USAGE),
+        on_data: |args| is(args.get(1)?, "usage").then_some(&engine::memory::USAGE),
         ..CONTAINER
     },
     run: |session, args| run_subcommand(SUBCOMMANDS, session, args),
@@ -56,7 +56,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
             ..SUBCOMMAND
         },
-        run: |session, _| session.ask(Asked::Purge),
+        run: |session, _| session.defer_reply(Deferred::Purge),
     },
     SessionCommand {
         spec: Spec {
@@ -81,7 +81,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             syntax: "key [SAMPLES count]",
             ..SUBCOMMAND
         },
-        // The session sends it to the shard.
+        // Never called: `on_data` routes the command to the shard.
         run: |_, _| Reply::Null,
     },
 ];
@@ -124,8 +124,8 @@ fn stats(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     ])
 }
 
-/// Memory beside that of the data is worth a word only once it is much.
-const MUCH_BYTES: u64 = 256 << 20;
+/// `MEMORY DOCTOR` reports only overheads above this size.
+const REPORTED_BYTES_MIN: u64 = 256 << 20;
 
 fn doctor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let (used, peak) = session.shared.metrics.memory_used();
@@ -133,12 +133,12 @@ fn doctor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
         .resident_bytes()
         .unwrap_or(used);
     let mut text = String::new();
-    if peak > used + used / 2 && peak - used > MUCH_BYTES {
+    if peak > used + used / 2 && peak - used > REPORTED_BYTES_MIN {
         text.push_str(&format!(
             "The data peaked at {peak} bytes and uses {used} now; the process may still hold the difference.\n"
         ));
     }
-    if resident > 2 * used && resident - used > MUCH_BYTES {
+    if resident > 2 * used && resident - used > REPORTED_BYTES_MIN {
         text.push_str(&format!(
             "The process holds {resident} bytes for {used} bytes of data. The rest is log entries in flight to \
              disk and other nodes, client buffers, and memory that the allocator has not released.\n"

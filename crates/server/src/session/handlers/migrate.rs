@@ -1,6 +1,6 @@
 //! MIGRATE, which is refused.
 
-use commands::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Role, Spec};
+use engine::{Begin, Categories, Find, Flags, KeyFlags, KeySpec, Role, Spec};
 
 use super::SessionCommand;
 use super::argument::refusal;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use commands::{Flags, Reply, Spec, Traits};
+use engine::{Flags, Reply, Spec, Traits};
 
 use super::argument::bulk;
 use super::{ADMINISTRATION, SessionCommand};
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             syntax: "[VERSION version] [width]",
             ..Spec::EMPTY
         },
-        run: |session, args| super::operation::lolwut(args, super::redis_version(&session.shared)),
+        run: |_, args| super::operation::lolwut(args, super::REDIS_VERSION),
     },
     SessionCommand {
         spec: Spec {
@@ -53,7 +53,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// Its own call is not shown.
+/// The `MONITOR` command itself is not reported to monitors.
 fn monitor(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     if session.monitoring.is_none() {
         session.monitoring = Some(Monitoring::begin(

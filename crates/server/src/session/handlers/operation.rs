@@ -1,6 +1,6 @@
-//! Commands for Redis's own replication and modules. A node replicates by itself, so most are refused with the reason.
+//! Commands for Redis's own replication and modules. Nodes replicate through Raft, so most are refused with an explanation.
 
-use commands::{Categories, Flags, Reply, Spec, Traits};
+use engine::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{is, refusal, verbatim};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, modules, run_subcommand, specs};
@@ -89,7 +89,7 @@ const MODULE: &[SessionCommand] = &[
             traits: Traits::REPORTS,
             ..ADMINISTRATION
         },
-        run: |session, _| modules::list(session.shared.store().format()),
+        run: |_, _| modules::list(),
     },
     SessionCommand {
         spec: Spec {
@@ -142,7 +142,7 @@ fn replica_of(_: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     )
 }
 
-/// Lines of a picture, which ends with the version that clients look for.
+/// `LOLWUT`: a picture, followed by the version that clients look for.
 pub(super) fn lolwut(args: &[&[u8]], version: &str) -> Reply<'static> {
     let width = args
         .last()

@@ -1,14 +1,14 @@
 //! SAVE, BGSAVE, BGREWRITEAOF, LASTSAVE and SHUTDOWN.
 
-use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
 use coordinator::save::{self, SaveScope};
+use engine::{Categories, Flags, Reply, Spec, Traits};
 use runtime::{Core, Store};
 use rustix::process::{Signal, getpid, kill_process};
 
 use super::argument::{SYNTAX, is, number, refusal};
 use super::{ADMINISTRATION, SessionCommand};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const SAVING: Spec = Spec {
     arity: 1,
@@ -24,7 +24,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
             summary: "Takes a snapshot of every shard on all reachable nodes and syncs their logs. Blocks only the caller.",
             ..SAVING
         },
-        run: |session, _| session.ask(Asked::Save),
+        run: |session, _| session.defer_reply(Deferred::Save),
     },
     SessionCommand {
         spec: Spec {
@@ -93,7 +93,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// Carries out SAVE.
+/// Executes `SAVE`.
 pub(crate) async fn save(core: &Core) -> Reply<'static> {
     let store = core.store();
     if store.shards() == 0 {
@@ -160,15 +160,15 @@ fn shutdown(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         client = session.client().id,
         "shutdown requested by a client"
     );
-    session.ask(Asked::Shutdown(Shutdown {
+    session.defer_reply(Deferred::Shutdown(Shutdown {
         save: save > 0,
         force: force > 0,
     }))
 }
 
 impl Shutdown {
-    /// Sends the process the signal that stops a service. After `OK` the connection is to end without a reply.
-    pub(crate) async fn carry_out(self, core: &Core) -> Reply<'static> {
+    /// Saves if requested, then sends SIGTERM to this process. On `OK`, the connection closes without a reply.
+    pub(crate) async fn execute(self, core: &Core) -> Reply<'static> {
         if self.save
             && let Err(error) = save::save(core, SaveScope::Node).await
             && !self.force

@@ -1,13 +1,13 @@
-//! PICCOLO: what an administrator asks of the cluster. It is carried out by the owner of the node.
+//! PICCOLO: cluster administration. Most subcommands are parsed here and executed through [`Links::admin`](crate::Links::admin).
 
 use base::{FAMILIES_MAX, Prefix, ShardId};
-use commands::{Categories, Flags, Reply, Spec, Traits};
+use engine::{Categories, Flags, Reply, Spec, Traits};
 use runtime::{AdminCommand, RuleChange, Workload};
 
 use super::argument::{SYNTAX, is, refusal};
 use super::{ADMINISTRATION, CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
 use crate::access::may_run;
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const SUBCOMMAND: Spec = Spec {
     arity: 2,
@@ -30,10 +30,10 @@ pub(super) const COMMANDS: &[SessionCommand] = &[SessionCommand {
 }];
 
 /// The subcommand, if it is one that the shards run.
-fn on_data(args: &[&[u8]]) -> Option<&'static commands::Command> {
+fn on_data(args: &[&[u8]]) -> Option<&'static engine::Command> {
     match args.get(1)? {
-        name if is(name, "import") => Some(&commands::import::IMPORT),
-        name if is(name, "imported") => Some(&commands::import::IMPORTED),
+        name if is(name, "import") => Some(&engine::import::IMPORT),
+        name if is(name, "imported") => Some(&engine::import::IMPORTED),
         _ => None,
     }
 }
@@ -61,7 +61,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             ..SUBCOMMAND
         },
         run: |session, args| match family(&args[2..]) {
-            Ok(request) => session.ask(Asked::Admin(request)),
+            Ok(request) => session.defer_reply(Deferred::Admin(request)),
             Err(refusal) => refusal,
         },
     },
@@ -105,7 +105,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
             summary: "Applies a batch of another server's writes; used by `piccolo import`.",
             complexity: "Depends on the commands in the batch",
             syntax: "name operation token [argument [argument ...]]",
-            // The batches that follow a claim hold data.
+            // Audit only the `CLAIM` operation, which starts an import. The `APPLY` batches that follow it contain user data.
             is_audited: Some(|args| args.get(3).is_some_and(|arg| is(arg, "claim"))),
             ..SUBCOMMAND
         },
@@ -193,7 +193,7 @@ fn events(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         _ => return SYNTAX,
     };
     match count {
-        Some(count) => session.ask(Asked::Admin(AdminCommand::Events(count))),
+        Some(count) => session.defer_reply(Deferred::Admin(AdminCommand::Events(count))),
         None => refusal("ERR invalid count: expected a non-negative integer"),
     }
 }
@@ -206,7 +206,7 @@ fn node(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         _ => return SYNTAX,
     };
     match name(args[3]) {
-        Ok(name) => session.ask(Asked::Admin(request(name))),
+        Ok(name) => session.defer_reply(Deferred::Admin(request(name))),
         Err(refusal) => refusal,
     }
 }
@@ -229,17 +229,17 @@ fn shard(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         _ => Err(SYNTAX),
     };
     match request() {
-        Ok(request) => session.ask(Asked::Admin(request)),
+        Ok(request) => session.defer_reply(Deferred::Admin(request)),
         Err(refusal) => refusal,
     }
 }
 
 fn status(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
-    let asked = match session.state.access.user() {
-        user if user.reads_prefix(b"") => Asked::Admin(AdminCommand::Status),
-        user => Asked::StatusFor(Box::new(user.clone())),
+    let deferred = match session.state.access.user() {
+        user if user.reads_prefix(b"") => Deferred::Admin(AdminCommand::Status),
+        user => Deferred::StatusFor(Box::new(user.clone())),
     };
-    session.ask(asked)
+    session.defer_reply(deferred)
 }
 
 fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -261,7 +261,7 @@ fn recover(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Some(shards) if !shards.is_empty() => AdminCommand::RecoverWithout(lost, shards),
         _ => return SYNTAX,
     };
-    session.ask(Asked::Admin(command))
+    session.defer_reply(Deferred::Admin(command))
 }
 
 fn file(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
@@ -271,10 +271,10 @@ fn file(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         return refusal("NOPERM reading the files also needs SYNC, ACL LIST and CONFIG GET");
     }
     match args[2..] {
-        [] => session.ask(Asked::File(None)),
+        [] => session.defer_reply(Deferred::File(None)),
         [name, offset, length] => match (parse(name), parse(offset), parse(length)) {
             (Some(name), Some(offset), Some(length)) => {
-                session.ask(Asked::File(Some((name, offset, length))))
+                session.defer_reply(Deferred::File(Some((name, offset, length))))
             }
             _ => refusal("ERR expected a file name, and two non-negative integers"),
         },
@@ -288,7 +288,7 @@ fn parse<T: std::str::FromStr>(arg: &[u8]) -> Option<T> {
 
 fn replicas(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match number(args[2]) {
-        Ok(count) => session.ask(Asked::Admin(AdminCommand::Replicas(count))),
+        Ok(count) => session.defer_reply(Deferred::Admin(AdminCommand::Replicas(count))),
         Err(_) => refusal("ERR invalid replication factor: expected an odd number from 1 to 7"),
     }
 }
@@ -314,7 +314,7 @@ fn family(args: &[&[u8]]) -> Result<AdminCommand, Reply<'static>> {
                 word if is(word, "remove") => RuleChange::Remove,
                 _ => return Err(SYNTAX),
             };
-            // `SHARD RESIZE` takes the word last.
+            // `SHARD RESIZE` takes DRYRUN last, so a trailing one here is probably a mistake.
             if !dry_run && matches!(prefixes, [_, .., last] if is(last, "dryrun")) {
                 return Err(refusal(
                     "ERR DRYRUN goes before ADD, SPREAD or REMOVE; nothing was changed",
@@ -360,22 +360,22 @@ fn prefix(arg: &[u8]) -> Result<Prefix, Reply<'static>> {
 
 fn verify(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     match args[2..].iter().map(|it| parse(it)).collect() {
-        Some(after) => session.ask(Asked::Admin(AdminCommand::Verify(after))),
+        Some(after) => session.defer_reply(Deferred::Admin(AdminCommand::Verify(after))),
         None => refusal("ERR a log index must be a non-negative integer"),
     }
 }
 
-/// The name or the id of a node.
+/// Parses the name or id of a node.
 fn name(arg: &[u8]) -> Result<String, Reply<'static>> {
-    const MOST_BYTES: usize = 1024;
+    const BYTES_MAX: usize = 1024;
     std::str::from_utf8(arg)
         .ok()
-        .filter(|name| !name.is_empty() && name.len() <= MOST_BYTES)
+        .filter(|name| !name.is_empty() && name.len() <= BYTES_MAX)
         .map(str::to_owned)
         .ok_or(refusal("ERR invalid node: expected a name or an id"))
 }
 
-/// The number of a shard.
+/// Parses a shard number.
 fn number(arg: &[u8]) -> Result<u32, Reply<'static>> {
     std::str::from_utf8(arg)
         .ok()

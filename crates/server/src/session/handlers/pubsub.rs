@@ -1,21 +1,21 @@
-//! SUBSCRIBE and PUBLISH and their kin.
+//! The Pub/Sub commands: SUBSCRIBE, UNSUBSCRIBE, PUBLISH, their pattern and shard variants, and PUBSUB.
 
-use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
+use engine::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
 use super::argument::{bulk, too_many, word};
 use super::{HELP, SessionCommand, help, run_subcommand, specs};
 use crate::messaging::key_events::may_get_events;
 use crate::messaging::pubsub::{Kind, Query, is_gapless, subscription_bytes};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::settings::Number;
 
-const LISTENING: Flags = Flags::PUBSUB
+const SUBSCRIBER_FLAGS: Flags = Flags::PUBSUB
     .with(Flags::NOSCRIPT)
     .with(Flags::LOADING)
     .with(Flags::STALE);
 
 const PUBSUB: Spec = Spec {
-    flags: LISTENING,
+    flags: SUBSCRIBER_FLAGS,
     categories: Categories::NONE,
     group: "pubsub",
     since: "2.0.0",
@@ -42,7 +42,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "subscribe",
             arity: -2,
-            flags: LISTENING.with(Flags::DENYOOM),
+            flags: SUBSCRIBER_FLAGS.with(Flags::DENYOOM),
             summary: "Subscribes to channels.",
             complexity: PER_NAME,
             syntax: "channel [channel ...]",
@@ -69,7 +69,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "psubscribe",
             arity: -2,
-            flags: LISTENING.with(Flags::DENYOOM),
+            flags: SUBSCRIBER_FLAGS.with(Flags::DENYOOM),
             summary: "Subscribes to channel patterns.",
             complexity: PER_NAME,
             syntax: "pattern [pattern ...]",
@@ -96,7 +96,7 @@ pub(super) const COMMANDS: &[SessionCommand] = &[
         spec: Spec {
             name: "ssubscribe",
             arity: -2,
-            flags: LISTENING.with(Flags::DENYOOM),
+            flags: SUBSCRIBER_FLAGS.with(Flags::DENYOOM),
             keys: &[KeySpec::range(1, -1, 1, KeyFlags::NOT_KEY)],
             since: "7.0.0",
             summary: "Subscribes to shard channels.",
@@ -237,7 +237,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// The words of confirmations.
+/// The first element of a subscribe confirmation and of an unsubscribe confirmation.
 fn words(kind: Kind) -> [Reply<'static>; 2] {
     match kind {
         Kind::Channel => [word("subscribe"), word("unsubscribe")],
@@ -268,14 +268,15 @@ fn exceeds_maxmemory(session: &Session, kind: Kind, names: &[&[u8]]) -> bool {
 /// One confirmation for each name; the last is the reply.
 fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
     if exceeds_maxmemory(session, kind, names) {
-        return commands::eviction::OOM;
+        return engine::eviction::OOM;
     }
     let [confirmation, _] = words(kind);
-    // What comes from now on may be of the new ones, and then has to wait for their confirmation.
+    // Later messages may belong to the new subscriptions, and must follow their confirmations.
     session.replies.take_pushes_first();
     let is_behind = matches!(session.pending.joined, Some((_, false)));
     if is_behind {
-        // Clients subscribe again after a lost connection, and not after an error.
+        // The node has not caught up with the log, so the subscription could miss messages. Close the connection instead of replying with
+        // an error: client libraries subscribe again after a lost connection, but not after an error.
         session.client.stop_pushes();
         session.replies.closing = Some("its node cannot receive messages");
     }
@@ -284,19 +285,21 @@ fn subscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'stati
         session.subscriptions.add(kind, name);
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), bulk(*name), Reply::Integer(count)];
-        session.replies.several.push(Reply::Push(words));
+        session.replies.leading.push(Reply::Push(words));
     }
     if !session.is_on_sentinel_port() && !is_behind {
         session.pending.awaits_backlog |= !is_first && session.shared.pubsub.delivery.has_backlog();
         session.want_messages();
         session.pending.awaits_events = names.iter().any(|name| may_get_events(kind, name));
         let (calls, pubsub) = (&session.shared.store().calls, &session.shared.pubsub);
-        // On a sick node, further subscriptions wait for the next tick, or each one of a pipeline would cost a slow round trip.
+        // Decide whether the other nodes must learn of this subscription before the client gets its confirmation. A *sick* node, one that
+        // is marked as too slow to serve, sends them its table of subscriptions. It does so at once only for a client's first subscription.
+        // Further ones are sent at the next tick, or each subscription of a pipeline would cost a slow round trip.
         session.pending.announces = names.iter().any(|name| is_gapless(kind, name))
             && (is_first && calls.is_sick(calls.node) && calls.renew_table(|| pubsub.table())
                 || calls.note_subscription());
     }
-    session.replies.last_of_several()
+    session.replies.pop_last_reply()
 }
 
 fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'static> {
@@ -308,7 +311,7 @@ fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'sta
     let confirm = |session: &mut Session, name: Reply<'static>| {
         let count = session.subscriptions.count(kind) as i64;
         let words = vec![confirmation.clone(), name, Reply::Integer(count)];
-        session.replies.several.push(Reply::Push(words));
+        session.replies.leading.push(Reply::Push(words));
     };
     for name in &all {
         session.subscriptions.remove(kind, name);
@@ -317,9 +320,9 @@ fn unsubscribe(session: &mut Session, kind: Kind, names: &[&[u8]]) -> Reply<'sta
     if all.is_empty() {
         confirm(session, Reply::Null);
     }
-    // Messages of what ends here came before the word that it has ended.
+    // The queued messages of these subscriptions must precede the confirmations.
     session.replies.take_pushes_first();
-    session.replies.last_of_several()
+    session.replies.pop_last_reply()
 }
 
 fn ask(session: &mut Session, query: Query) -> Reply<'static> {
@@ -327,7 +330,7 @@ fn ask(session: &mut Session, query: Query) -> Reply<'static> {
     if session.is_on_cluster_port() {
         return session.shared.pubsub.answer(query, &[]);
     }
-    session.ask(Asked::PubSub(query))
+    session.defer_reply(Deferred::PubSub(query))
 }
 
 fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
@@ -340,5 +343,5 @@ fn names(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
 
 fn count(session: &mut Session, kind: Kind, args: &[&[u8]]) -> Reply<'static> {
     let names = args[2..].iter().map(|name| name.to_vec()).collect();
-    ask(session, Query::CountListeners { kind, names })
+    ask(session, Query::CountSubscribers { kind, names })
 }

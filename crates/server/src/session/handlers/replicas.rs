@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::ShardId;
-use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::refusals;
 use coordinator::replication::Replication;
+use engine::{Categories, Flags, Reply, Spec, Traits};
 use runtime::{Copies, Core, Fsync};
 
 use super::SessionCommand;
 use super::argument::{NOT_AN_INTEGER, parse_integer, refusal};
 use crate::clients::Client;
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 const MODE: Spec = Spec {
     arity: 1,
@@ -116,11 +116,13 @@ fn wait_aof(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     )
 }
 
-/// Has the session wait. The reply is only shown in a transaction, which cannot: it is what the acknowledgement proves.
+/// Defers the wait. The returned reply is used only in a transaction, which cannot wait. That reply counts only the copies that every
+/// acknowledged write is known to have, such as the followers of a majority.
 fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) -> Reply<'static> {
     let store = session.shared.store();
     let timeout = match parse_integer(millis).map(u64::try_from) {
-        // A client that wants no copies must not wait for ever for a leader.
+        // A timeout of 0 means none. But a client that asks for no copies waits only for a leader, and that wait is limited to
+        // `cluster.patience_ms`.
         Some(Ok(0)) => (wanted == Copies::default()).then_some(store.config().patience),
         Some(Ok(millis)) => Some(Duration::from_millis(millis)),
         Some(Err(_)) => return refusal("ERR timeout is negative"),
@@ -130,7 +132,8 @@ fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) ->
         return refusals::no_shards(&store.why_not());
     }
     let mut shards = session.state.written.clone();
-    // A shard that has given away its slots may be gone. A majority of each new owner has synced their keys.
+    // Skip the shards that a resize has removed since the client wrote to them. Their keys have moved to other shards, where a majority has
+    // already synced them.
     let owners = store.slot_map().shards();
     shards.retain(|shard| shard.0 < owners);
     if shards.is_empty() {
@@ -142,12 +145,11 @@ fn begin(session: &mut Session, wanted: Copies, on_disk: bool, millis: &[u8]) ->
         leader: on_disk && store.fsync() == Fsync::Always && is_sole_voter(),
         followers: if on_disk { 0 } else { voters / 2 },
     };
-    session.ask(Asked::Replicas(ReplicaWait {
+    session.defer_reply(Deferred::Replicas(ReplicaWait {
         goal: Replication {
             shards,
             wanted,
             on_disk,
-            voters,
         },
         client: session.client(),
         timeout,
@@ -174,7 +176,7 @@ pub(crate) struct ReplicaWait {
 
 impl ReplicaWait {
     /// Waits for the copies, the timeout or `CLIENT UNBLOCK`.
-    pub(crate) async fn carry_out(self, core: &Core) -> Reply<'static> {
+    pub(crate) async fn execute(self, core: &Core) -> Reply<'static> {
         let mut ended_by = None;
         let over = async { ended_by = Some(self.client.wait_over(self.timeout).await) };
         let copies = self.goal.wait(core, over).await;

@@ -4,16 +4,16 @@ mod config;
 
 use std::sync::Arc;
 
-use base::{Feature, Rng, ShardId};
-use commands::{Categories, Flags, Reply, Role, Spec};
+use base::{Rng, ShardId};
 use coordinator::acl::User;
 use coordinator::searching::{self, Prepared, Searcher, Verb, Waiting};
 use coordinator::{Replicas, refusals};
+use engine::{Categories, Flags, Reply, Role, Spec};
 use resp::Protocol;
 
 use super::argument::refusal;
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::shared::CoreServer;
 
 /// The categories of the commands that return documents.
@@ -35,7 +35,7 @@ const WRITE: Spec = Spec {
     ..READ
 };
 
-/// The record of a command that [`Searcher`] runs as that [`Verb`].
+/// The spec and handler of a command that [`Searcher`] runs as that [`Verb`].
 macro_rules! command {
     ($verb:ident, $like:ident { $($field:ident: $value:expr),* $(,)? }) => {
         SessionCommand {
@@ -268,14 +268,15 @@ const CURSOR: &[SessionCommand] = &[
     ),
 ];
 
-/// A call that waits for the shards.
+/// An `FT.*` command that is deferred to the shards.
 pub(crate) struct Searching {
     verb: Verb,
     spec: &'static Spec,
     args: Vec<Vec<u8>>,
     user: Arc<User>,
     is_resp3: bool,
-    /// For a search whose transaction has run: where it waits, and the reply in its place.
+    /// Set for a search in a transaction, once `EXEC` has run: the search as it was registered at the shards, and the reply that the shard
+    /// gave at the search's position in the transaction.
     pub(crate) queued: Option<(Box<Waiting>, Reply<'static>)>,
 }
 
@@ -285,11 +286,8 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
     if let Some(refusal) = session.state.fence.refusal(is_write) {
         return refusal;
     }
-    if store.shards() > 0 && store.format().lacks(Feature::Search) {
-        return refusals::needs_upgrade(spec, store.format());
-    }
     if spec.flags.contains(Flags::DENYOOM) && session.shared.is_over_maxmemory() {
-        return commands::eviction::OOM;
+        return engine::eviction::OOM;
     }
     if verb == Verb::Create && session.state.db.number() != 0 {
         return refusal("Cannot create index on db != 0");
@@ -301,7 +299,7 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
             .extend((0..store.shards() as u32).map(ShardId));
     }
     session.uses_cluster = true;
-    session.ask(Asked::Search(Box::new(Searching {
+    session.defer_reply(Deferred::Search(Box::new(Searching {
         verb,
         spec,
         args: args.iter().map(|it| it.to_vec()).collect(),
@@ -312,13 +310,15 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
 }
 
 impl Searching {
-    /// Whether a client can ask for its reply again. A cursor gives its rows once, and has held their memory before.
+    /// Whether the command can be repeated, so that its reply may be refused when the memory for replies is short. A cursor's reply must
+    /// not be refused, because a cursor returns its rows only once. It also needs little extra memory, as the cursor already held those
+    /// rows.
     pub(crate) fn can_repeat(&self) -> bool {
         let opens_cursor = |arg: &Vec<u8>| arg.eq_ignore_ascii_case(b"withcursor");
         self.verb != Verb::Cursor && !self.args.iter().any(opens_cursor)
     }
 
-    pub(crate) async fn carry_out(mut self, server: &CoreServer) -> Reply<'static> {
+    pub(crate) async fn execute(mut self, server: &CoreServer) -> Reply<'static> {
         let queued = self.queued.take();
         let run = async |searcher: Searcher<'_, _>, args: &[&[u8]]| match queued {
             Some((waiting, place)) => searcher.finish(&waiting, place, args).await,
@@ -361,16 +361,17 @@ impl Searching {
 }
 
 impl Session {
-    /// [`Step::Prepare`](crate::session::Step::Prepare).
+    /// Executes `Step::Prepare`, before `EXEC` runs. Registers the queued searches at the shards, so that they run with the transaction.
+    /// The other `FT.*` calls that `unprepared_searches` lists run now, and their replies are kept for `EXEC`.
     pub(crate) async fn prepare_searches(&mut self, server: &CoreServer) {
-        for at in searching::unprepared(self.state.queued_calls()) {
+        for at in self.state.unprepared_searches() {
             let args = self.state.queued_calls()[at].args.clone();
             let args = Vec::from_iter(args.iter().map(Vec::as_slice));
             let command = super::by_name(args[0]).expect("it was queued");
             let reply = (command.run)(self, &args);
-            let prepared = match self.pending.asked.take() {
-                Some(Asked::Search(call)) => call.prepare(server).await,
-                Some(asked) => Prepared::Answered(asked.carry_out(server).await),
+            let prepared = match self.pending.deferred.take() {
+                Some(Deferred::Search(call)) => call.prepare(server).await,
+                Some(deferred) => Prepared::Answered(deferred.execute(server).await),
                 None => Prepared::Answered(reply),
             };
             self.state.queued_calls_mut()[at].prepared = Some(prepared);
@@ -378,7 +379,7 @@ impl Session {
     }
 }
 
-/// Follows a flush of database 0.
+/// Drops all indexes, after a flush of database 0.
 pub(crate) async fn drop_indexes(server: &CoreServer) {
     let known = server.core.store().settings();
     if let Reply::Error(why) = searching::drop_all(&*server.core, known).await {

@@ -2,12 +2,12 @@
 
 use std::net::IpAddr;
 
-use commands::{Categories, Flags, Reply, Spec, Traits};
 use coordinator::sentinel::{Announcement, Health, Transport};
+use engine::{Categories, Flags, Reply, Spec, Traits};
 
 use super::argument::{bulk, refusal, word};
 use super::{Run, SessionCommand, help_of, run_subcommand, specs_with};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::shared::{CoreServer, Shared};
 
 const UNKNOWN_NAME: Reply<'static> = refusal("ERR No such master with that name");
@@ -143,7 +143,7 @@ fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> 
     }
     let client = session.client();
     client.flags.looks_up.set(true);
-    session.ask(Asked::Sentinel(SentinelLookup {
+    session.defer_reply(Deferred::Sentinel(SentinelLookup {
         form,
         host: client.address.ip(),
         transport: client.transport(),
@@ -151,8 +151,8 @@ fn look_up(session: &mut Session, args: &[&[u8]], form: Form) -> Reply<'static> 
 }
 
 impl SentinelLookup {
-    /// Never an error: redis-py and redis-rb would raise it instead of asking the next node.
-    pub(crate) async fn carry_out(self, server: &CoreServer) -> Reply<'static> {
+    /// Executes the lookup. The reply is never an error: redis-py and redis-rb would raise it instead of asking the next node.
+    pub(crate) async fn execute(self, server: &CoreServer) -> Reply<'static> {
         let shared = &server.shared;
         let master = shared.sentinel.refer(self.host, self.transport);
         match self.form {
@@ -248,7 +248,8 @@ fn list_replicas(shared: &Shared, transport: Transport) -> Reply<'static> {
     Reply::Array(described.collect())
 }
 
-/// Lists ports of the kind that the client is connected to, because it will use the same password and TLS settings there.
+/// `SENTINEL SENTINELS`. Lists the other nodes' Sentinel ports if the client is on a Sentinel port, and otherwise their client ports,
+/// because the client will connect to them with the same password and TLS settings.
 fn sentinels(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     if !is_known(session, args) {
         return UNKNOWN_NAME;

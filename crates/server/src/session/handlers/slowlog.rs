@@ -1,6 +1,6 @@
-//! SLOWLOG: the calls that took longest.
+//! SLOWLOG: reads and clears the slow log.
 
-use commands::{Flags, Reply, Spec, Traits};
+use engine::{Flags, Reply, Spec, Traits};
 
 use super::argument::{bulk, parse_integer, refusal, too_many};
 use super::{CONTAINER, SessionCommand, help_of, run_subcommand, specs_with};
@@ -70,12 +70,12 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// So many are told unless told otherwise.
-const TOLD: i64 = 10;
+/// The number of entries that `SLOWLOG GET` returns by default.
+const DEFAULT_COUNT: i64 = 10;
 
 fn get(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     let count = match args[2..] {
-        [] => Some(TOLD),
+        [] => Some(DEFAULT_COUNT),
         [count] => parse_integer(count),
         _ => return too_many("SLOWLOG", b"GET"),
     };
@@ -89,10 +89,10 @@ pub(super) fn newest(session: &Session, count: Option<i64>) -> Reply<'static> {
     };
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let calls = session.shared.slowlog.newest(count).into_iter();
-    Reply::Array(calls.map(told).collect())
+    Reply::Array(calls.map(entry_reply).collect())
 }
 
-fn told(call: SlowCall) -> Reply<'static> {
+fn entry_reply(call: SlowCall) -> Reply<'static> {
     let micros = i64::try_from(call.took.as_micros()).unwrap_or(i64::MAX);
     Reply::Array(vec![
         Reply::Integer(call.id as i64),

@@ -1,12 +1,12 @@
 //! The part of Redis's replication protocol that `redis-cli --rdb` and `piccolo export` use: REPLCONF, SYNC.
 
-use commands::{Flags, Reply, Role, Spec, Traits};
+use engine::{Flags, Reply, Role, Spec, Traits};
 
 use super::argument::{SYNTAX, is, refusal, shown};
 use super::{ADMINISTRATION, SessionCommand};
 use crate::access::may_run;
 use crate::session::export::Export;
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 
 pub(super) const COMMANDS: &[SessionCommand] = &[
     SessionCommand {
@@ -52,12 +52,12 @@ const NO_REPLICAS: Reply<'static> = refusal(
      or `redis-cli --rdb` 6.2 or later as a user that may run REPLCONF and SYNC",
 );
 
-/// What a connection has set with REPLCONF.
+/// The options that a connection has set with `REPLCONF`.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct SyncOptions {
     /// The client accepts a file of unknown length that ends with a marker.
     eof: bool,
-    /// It expects no stream of writes after the file.
+    /// The client expects no stream of writes after the file.
     rdb_only: bool,
     functions_only: bool,
 }
@@ -99,12 +99,13 @@ fn sync(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     if !(options.eof && options.rdb_only) {
         return NO_REPLICAS;
     }
-    // SYNC grants all keys, as in Redis, but no password hashes or settings.
+    // As in Redis, the permission to run `SYNC` covers all keys. Users, with their password hashes, and settings are exported only if the
+    // client may also run `ACL LIST` and `CONFIG GET`.
     let may_run = |args: &[&[u8]]| may_run(session.state.access.user(), &super::CATALOG, args);
     let export = Export {
         functions_only: options.functions_only,
         users: may_run(&[b"acl", b"list"]),
         settings: may_run(&[b"config", b"get", b"*"]),
     };
-    session.ask(Asked::Export(export))
+    session.defer_reply(Deferred::Export(export))
 }

@@ -36,14 +36,14 @@ use crate::session::{Session, Step};
 use crate::shared::CoreServer;
 use crate::{ClusterFacts, Config, Links, NodeFacts, PeerFacts, Server};
 
-/// A node of which only the Redis side is there.
+/// A node with only its Redis front end.
 struct Node {
     server: Server,
     core: Rc<CoreServer>,
 }
 
-/// A client of it.
-struct Talk {
+/// A client of a [`Node`].
+struct TestClient {
     core: Rc<CoreServer>,
     client: Arc<Client>,
     session: Session,
@@ -79,7 +79,7 @@ impl Node {
         };
         let facts = NodeFacts {
             version: "1.2.3",
-            // Without a part in the ids of its clients.
+            // The bits that client ids take from this id are zero.
             node_id: NodeId(0xabc << 20),
             node_name: "a".into(),
             run_id: RUN_ID.into(),
@@ -131,14 +131,14 @@ impl Node {
         Node { server, core }
     }
 
-    fn connect(&self) -> Talk {
+    fn connect(&self) -> TestClient {
         let shared = self.server.shared();
         let client = shared
             .clients
             .add(address(50_000), address(6379), 9, shared.now(), 100)
             .unwrap();
         let stats = Arc::clone(&self.core.stats);
-        Talk {
+        TestClient {
             core: Rc::clone(&self.core),
             client: Arc::clone(&client),
             session: Session::new(Arc::clone(shared), client, stats),
@@ -147,9 +147,9 @@ impl Node {
     }
 }
 
-impl Talk {
-    /// Sends inline commands, one a line, and gives what came back.
-    fn say(&mut self, lines: &str) -> String {
+impl TestClient {
+    /// Sends inline commands, one per line, and returns the output.
+    fn run(&mut self, lines: &str) -> String {
         let input = lines.trim_start().replace('\n', "\r\n") + "\r\n";
         self.send(input.as_bytes())
     }
@@ -160,23 +160,23 @@ impl Talk {
             let mut consumed = 0;
             let step = self
                 .session
-                .take_commands(input, &mut consumed, &mut output, &self.core);
+                .dispatch(input, &mut consumed, &mut output, &self.core);
             let (taken, rest) = input.split_at(consumed);
             input = rest;
             match step {
                 Step::NeedsInput => break,
-                Step::Flush | Step::AwaitRoom { .. } => {}
+                Step::Flush | Step::AwaitBudget { .. } => {}
                 Step::Confirm => unreachable!("early reads were not allowed"),
-                // Whoever paused the clients has to end that first.
+                // The test must end the pause first.
                 Step::Pause => break,
                 Step::Close(why) => self.closed = Some(why),
                 Step::Submit(_) | Step::Wait { .. } | Step::Join(_) | Step::Prepare => {
                     panic!("there is no shard")
                 }
-                // Here no other node is asked, and the answer is there at once.
-                Step::Ask(asked) => {
-                    let reply = at_once(self.session.carry_out(asked, &self.core));
-                    self.session.answer_asked(&reply, taken, &mut output);
+                // No other node is involved, so the reply is immediate.
+                Step::Defer(deferred) => {
+                    let reply = at_once(self.session.execute(deferred, &self.core));
+                    self.session.answer_deferred(&reply, taken, &mut output);
                 }
                 Step::Publish(publications) => {
                     let counts = at_once(self.core.publish(&publications));
@@ -189,7 +189,7 @@ impl Talk {
     }
 }
 
-/// What a future gives that need not wait.
+/// The result of a future that is ready at once.
 fn at_once<T>(future: impl Future<Output = T>) -> T {
     let mut context = Context::from_waker(Waker::noop());
     match pin!(future).poll(&mut context) {
@@ -198,14 +198,14 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// What a client that need not authenticate gets for these lines.
-fn say(lines: &str) -> String {
-    Node::new(None).connect().say(lines)
+/// The output for these lines, on a node without a password.
+fn run(lines: &str) -> String {
+    Node::new(None).connect().run(lines)
 }
 
-/// Each line by itself, to a new client each: what it says and what it must get.
+/// Runs each line on a new client, and compares the output with the expected one.
 fn check(cases: &[(&str, &str)]) {
     for (lines, expected) in cases {
-        assert_eq!(say(lines), *expected, "{lines}");
+        assert_eq!(run(lines), *expected, "{lines}");
     }
 }

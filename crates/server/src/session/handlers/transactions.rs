@@ -1,6 +1,6 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH. The coordinator keeps their state.
 
-use commands::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
+use engine::{Categories, Flags, KeyFlags, KeySpec, Reply, Role, Spec, Traits};
 
 use super::SessionCommand;
 use super::argument::refusal;

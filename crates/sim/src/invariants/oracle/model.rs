@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Db, Timestamp};
-use commands::blocking::TAKE;
-use commands::{Handler, Meter, ReadContext, Reply, WriteContext, apply, by_name};
+use engine::blocking::TAKE;
+use engine::{Handler, Meter, ReadContext, Reply, WriteContext, apply, by_name};
 use keyspace::{Kind, ShardState, SnapshotLoader, Version};
 
 use super::replies::Value;

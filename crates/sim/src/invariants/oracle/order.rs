@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-use commands::blocking::Wait;
-use commands::{Reply, by_name, log};
+use engine::blocking::Wait;
+use engine::{Reply, by_name, log};
 use keyspace::{SlotOwnership, TransactionId};
 
 use super::super::replay::{Correction, DECISION, Executed, OVERDUE};

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use base::Timestamp;
-use commands::Reply;
+use engine::Reply;
 
 use super::model::dumped;
 use crate::table::Request;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use base::{Feature, NodeId, Rng, ShardId, Slot};
+use base::{NodeId, Rng, ShardId, Slot};
+use cluster_map::{NodeState, Workload};
 use keyspace::ShardState;
-use meta::{NodeState, Workload};
 use node::AdminCommand;
 use serde_json::Value;
 use shard::Shard;
@@ -219,13 +219,11 @@ impl World {
             .unwrap_or(0)
     }
 
-    /// The last round whose library survives in any shard with slots; in format 3, in shard 0.
+    /// The last round whose library survives in any shard with slots, or in shard 0.
     fn surviving_library(&self, lost: &[Machine]) -> u8 {
         let counts = |shard: &ShardId| {
             let has_slots = |it: &Replica<'_>| it.2.slots.map().owners().contains(shard);
-            shard.0 == 0
-                || self.has_feature(Feature::Reconciliation)
-                    && self.members(*shard).first().is_some_and(has_slots)
+            shard.0 == 0 || self.members(*shard).first().is_some_and(has_slots)
         };
         let has_it = |shard| {
             self.keeps_quorum(shard, lost)

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
-use commands::Reply;
+use engine::Reply;
 
 use super::list::{capabilities, flags, node_name};
 use crate::clients::Client;
 use crate::session::handlers::argument::{SYNTAX, is, parse_integer, refusal, shown};
 use crate::shared::Shared;
 
-/// The letters that `FLAGS` accepts. No client here has some of them.
+/// The letters that `FLAGS` accepts. Some never match a client of this server.
 const FLAGS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";
 
 const INVALID_ID: Reply<'static> = refusal("ERR Invalid client ID");
@@ -24,7 +24,7 @@ pub(super) enum Action {
 
 /// Selects the clients that pass every filter.
 pub(super) struct Filters<'a> {
-    /// Each with whether it is negated.
+    /// Each filter, with whether it is negated.
     all: Vec<(Filter<'a>, bool)>,
     /// `SKIPME`.
     pub(super) skips_caller: bool,
@@ -44,7 +44,7 @@ enum Filter<'a> {
     Flags(&'a [u8]),
     Capabilities(&'a [u8]),
     Node(&'a [u8]),
-    /// At least so many seconds.
+    /// A minimum in seconds, as is `Idle`.
     Age(u64),
     Idle(u64),
 }
@@ -156,7 +156,7 @@ impl<'a> Filters<'a> {
         Ok(())
     }
 
-    /// Whether a client of another node can pass.
+    /// Whether a client of another node can match.
     pub(super) fn reaches_others(&self, shared: &Shared) -> bool {
         self.all.iter().all(|filter| match filter {
             (Filter::Ids(ids), false) => {
@@ -166,7 +166,7 @@ impl<'a> Filters<'a> {
         })
     }
 
-    /// The id, if one id is all that is asked for.
+    /// The id, if the only filter is a single id.
     pub(super) fn only_id(&self) -> Option<u64> {
         match &self.all[..] {
             [(Filter::Ids(ids), false)] if ids.len() == 1 => u64::try_from(*ids.first()?).ok(),
@@ -190,18 +190,16 @@ impl Filter<'_> {
                 [0, 0, 0] => wanted == ClientType::Normal,
                 _ => wanted == ClientType::PubSub,
             },
-            Filter::User(name) => client.described().user.as_bytes() == name,
+            Filter::User(name) => client.info().user.as_bytes() == name,
             Filter::Address(address) => client.address.to_string().as_bytes() == address,
             Filter::LocalAddress(address) => client.local_address.to_string().as_bytes() == address,
             Filter::Ip(ip) => {
                 let address = client.address;
                 address.port() != 0 && address.ip().to_string().as_bytes() == ip
             }
-            Filter::Name(name) => client.described().name.as_bytes() == name,
-            Filter::LibraryName(name) => client.described().library_name.as_bytes() == name,
-            Filter::LibraryVersion(version) => {
-                client.described().library_version.as_bytes() == version
-            }
+            Filter::Name(name) => client.info().name.as_bytes() == name,
+            Filter::LibraryName(name) => client.info().library_name.as_bytes() == name,
+            Filter::LibraryVersion(version) => client.info().library_version.as_bytes() == version,
             Filter::Db(db) => client.counters.db.get() as i64 == db,
             Filter::Flags(wanted) => has_all(&flags(client, shared), wanted),
             Filter::Capabilities(wanted) => has_all(capabilities(client), wanted),

@@ -2,14 +2,14 @@
 
 use std::fmt::Write;
 
-use commands::Reply;
+use engine::Reply;
 
 use crate::clients::Client;
 use crate::session::Session;
 use crate::session::handlers::argument::verbatim;
 use crate::shared::Shared;
 
-/// Some client libraries reject unknown fields here, so `node` is only in CLIENT LIST.
+/// `CLIENT INFO`. Some client libraries reject unknown fields here, so `node` is only in `CLIENT LIST`.
 pub(super) fn info(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     let client = session.client();
     let mut text = line(&client, &session.shared);
@@ -36,7 +36,7 @@ pub(super) fn append_line(client: &Client, node: &str, shared: &Shared, text: &m
 }
 
 pub(super) fn capabilities(client: &Client) -> &'static str {
-    if client.described().follows_redirects {
+    if client.info().follows_redirects {
         "r"
     } else {
         ""
@@ -47,7 +47,7 @@ pub(super) fn capabilities(client: &Client) -> &'static str {
 pub(super) fn flags(client: &Client, shared: &Shared) -> String {
     let redirect = client.redirect();
     let is_broken = redirect > 0 && !shared.clients.has(redirect as u64);
-    let described = client.described();
+    let info = client.info();
     let flags = [
         (client.flags.monitoring.get(), 'O'),
         (client.subscriptions() != [0; 3], 'P'),
@@ -55,23 +55,23 @@ pub(super) fn flags(client: &Client, shared: &Shared) -> String {
         (client.is_blocked(), 'b'),
         (redirect >= 0, 't'),
         (is_broken, 'R'),
-        (described.broadcast, 'B'),
+        (info.broadcast, 'B'),
         // Only the clients of the Unix socket have no port.
         (client.local_address.port() == 0, 'U'),
-        (described.read_only, 'r'),
-        (described.no_evict, 'e'),
-        (described.no_touch, 'T'),
+        (info.read_only, 'r'),
+        (info.no_evict, 'e'),
+        (info.no_touch, 'T'),
     ];
     let set = flags.into_iter().filter(|(is_set, _)| *is_set);
     let set: String = set.map(|(_, flag)| flag).collect();
     if set.is_empty() { "N".into() } else { set }
 }
 
-/// Redis's fields of one client, without a line end. What is zero here, a node does not keep per client.
+/// Redis's fields for one client, without a line end. Fields that a node does not track per client are 0.
 pub(crate) fn line(client: &Client, shared: &Shared) -> String {
-    let (now, described) = (shared.now(), client.described().clone());
+    let (now, info) = (shared.now(), client.info().clone());
     let [sub, psub, ssub] = client.subscriptions();
-    let command = match described.last_command {
+    let command = match info.last_command {
         "" => "NULL",
         name => name,
     };
@@ -88,7 +88,7 @@ pub(crate) fn line(client: &Client, shared: &Shared) -> String {
         address = client.address,
         local_address = client.local_address,
         fd = client.descriptor,
-        name = described.name,
+        name = info.name,
         age = now.since(client.since).as_secs(),
         idle = now.since(client.active()).as_secs(),
         flags = flags(client, shared),
@@ -98,10 +98,10 @@ pub(crate) fn line(client: &Client, shared: &Shared) -> String {
         redirect = client.redirect(),
         lists = u8::from(waiting > 0),
         memory = waiting as u64 + input + queued_bytes,
-        user = described.user,
-        resp = if described.resp3 { 3 } else { 2 },
-        library = described.library_name,
-        library_version = described.library_version,
+        user = info.user,
+        resp = if info.resp3 { 3 } else { 2 },
+        library = info.library_name,
+        library_version = info.library_version,
         thread = counters.thread.get(),
         net_in = counters.input_bytes.get(),
         net_out = counters.output_bytes.get(),

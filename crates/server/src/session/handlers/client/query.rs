@@ -1,19 +1,19 @@
 //! CLIENT LIST and CLIENT KILL, on all nodes.
 //!
 //! The caller's node runs the command on its own clients and sends the arguments to the others, which do the same. A node that
-//! is down, or that has format 1 and does not know the message, contributes nothing. One that does not answer in time causes an error.
+//! is down contributes nothing. One that does not answer in time causes an error.
 
-use commands::Reply;
 use coordinator::message::{ClientAction, ClientsAnswer, Message};
+use engine::Reply;
 use runtime::Store;
 
 use super::filters::{Action, Filters};
 use super::list::{append_line, node_name};
 use crate::session::handlers::argument::{is, number, refusal, verbatim};
-use crate::session::{Asked, Session};
+use crate::session::{Deferred, Session};
 use crate::shared::Shared;
 
-/// The limit of one node's lines.
+/// The size limit of one node's lines.
 const LIST_BYTES: usize = 32 << 20;
 
 /// A call that has run on this node, and is yet to run on the others.
@@ -26,7 +26,7 @@ enum Outcome {
     /// The lines of each node.
     Listed(Vec<String>),
     Killed(u64),
-    /// By the old form of the command, which has an address alone.
+    /// The count for the old form, `CLIENT KILL address`.
     KilledByAddress(u64),
 }
 
@@ -36,9 +36,9 @@ pub(super) fn list(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Err(refusal) => return refusal,
     };
     match list_here(&filters, Some(session.client().id), &session.shared) {
-        // Cluster clients ask each node.
+        // On the cluster port, list only this node's clients: a Redis Cluster client sends the command to each node itself.
         Ok(lines) if session.is_on_cluster_port() => Outcome::Listed(vec![lines]).into_reply(),
-        Ok(lines) => go_on(session, &filters, args, Outcome::Listed(vec![lines])),
+        Ok(lines) => reply_or_forward(session, &filters, args, Outcome::Listed(vec![lines])),
         Err(text) => Reply::error(text),
     }
 }
@@ -49,12 +49,12 @@ pub(super) fn kill(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         Err(refusal) => return refusal,
     };
     let (caller, shared) = (session.client(), &session.shared);
-    // Nodes of format 1 know this form.
+    // A client id identifies the node that serves the client, so no filters need to be sent.
     if let Some(id) = filters
         .only_id()
         .filter(|id| shared.clients.is_elsewhere(*id))
     {
-        return session.ask(Asked::Client(ClientAction::Kill, id));
+        return session.defer_reply(Deferred::Client(ClientAction::Kill, id));
     }
     let kills_caller = !filters.skips_caller && filters.pass(&caller, shared);
     let killed = kill_here(&filters, Some(caller.id), shared) + u64::from(kills_caller);
@@ -65,7 +65,7 @@ pub(super) fn kill(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
         3 => Outcome::KilledByAddress(killed),
         _ => Outcome::Killed(killed),
     };
-    go_on(session, &filters, args, result)
+    reply_or_forward(session, &filters, args, result)
 }
 
 fn parse<'a>(
@@ -78,8 +78,8 @@ fn parse<'a>(
     Ok(filters)
 }
 
-/// Replies with this node's result, or has the others add theirs.
-fn go_on(
+/// Replies with this node's result, or forwards the query so that the other nodes add theirs.
+fn reply_or_forward(
     session: &mut Session,
     filters: &Filters<'_>,
     args: &[&[u8]],
@@ -89,10 +89,11 @@ fn go_on(
         return result.into_reply();
     }
     let message = Message::Clients(args[1..].to_vec()).encode();
-    session.ask(Asked::Clients(ClientsQuery { message, result }))
+    session.defer_reply(Deferred::Clients(ClientsQuery { message, result }))
 }
 
-/// Answers [`Message::Clients`].
+/// Answers [`Message::Clients`]: runs another node's `CLIENT LIST` or `CLIENT KILL` on this node's clients. `args` starts at the
+/// subcommand.
 pub(crate) fn answer_clients(args: &[&[u8]], shared: &Shared) -> Vec<u8> {
     let (action, options) = match args {
         [name, options @ ..] if is(name, "list") => (Action::List, options),
@@ -136,7 +137,7 @@ fn list_here(
     Ok(lines)
 }
 
-/// Kills this node's clients, except the caller, who is to get a reply first.
+/// Kills this node's matching clients, except the caller, which must get its reply first.
 fn kill_here(filters: &Filters<'_>, caller: Option<u64>, shared: &Shared) -> u64 {
     let mut clients = shared.clients.list();
     clients.retain(|client| Some(client.id) != caller && filters.pass(client, shared));
@@ -147,7 +148,7 @@ fn kill_here(filters: &Filters<'_>, caller: Option<u64>, shared: &Shared) -> u64
 }
 
 impl ClientsQuery {
-    pub(crate) async fn carry_out(mut self, store: &Store) -> Reply<'static> {
+    pub(crate) async fn execute(mut self, store: &Store) -> Reply<'static> {
         let answers = match (store.ask_all(&self.message).await, &self.result) {
             (Ok(answers), _) => answers,
             (Err(silent), Outcome::Listed(_)) => return silent.read_refusal(),
@@ -174,7 +175,7 @@ impl Outcome {
     fn into_reply(self) -> Reply<'static> {
         match self {
             Outcome::Listed(mut nodes) => {
-                // The same order on every node.
+                // Sort, so that the reply has the same order whichever node was asked.
                 nodes.sort_unstable();
                 verbatim(nodes.concat())
             }

@@ -1,8 +1,7 @@
 //! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR.
 
-use commands::Reply;
+use engine::Reply;
 
-use crate::format1;
 use crate::messaging::tracking::{Tracked, TrackingOptions};
 use crate::session::Session;
 use crate::session::handlers::argument::{
@@ -29,9 +28,6 @@ pub(super) fn tracking(session: &mut Session, args: &[&[u8]]) -> Reply<'static> 
         return Reply::Ok;
     }
     if let Some(refusal) = contradiction(&wanted, options(session)) {
-        return refusal;
-    }
-    if let Some(refusal) = format1::tracking_refusal(session.shared.store()) {
         return refusal;
     }
     if let (Some(new), Some(old)) = (
@@ -95,7 +91,7 @@ fn parse(mut options: &[&[u8]]) -> Result<TrackingOptions, Reply<'static>> {
     Ok(wanted)
 }
 
-/// Why these options are refused, by themselves or beside those that hold.
+/// The error if the new options contradict each other or the current ones.
 fn contradiction(new: &TrackingOptions, old: Option<&TrackingOptions>) -> Option<Reply<'static>> {
     if old.is_some_and(|old| old.prefixes.is_some() != new.prefixes.is_some()) {
         return Some(refusal(
@@ -129,7 +125,7 @@ fn contradiction(new: &TrackingOptions, old: Option<&TrackingOptions>) -> Option
             .iter()
             .map(|other| (other, "another provided prefix"));
         for (other, which) in others.chain(among) {
-            // Who asks for everything may ask again.
+            // The empty prefix stands for all keys. Giving it again does not count as an overlap.
             let both_all = prefix.is_empty() && other.is_empty();
             if !both_all && (prefix.starts_with(other) || other.starts_with(prefix)) {
                 return Some(Reply::error(format_args!(
@@ -171,7 +167,7 @@ pub(super) fn caching(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
     Reply::Ok
 }
 
-/// -1 without tracking, 0 where nobody else is told.
+/// `CLIENT GETREDIR`: -1 without tracking, 0 without a redirect.
 pub(super) fn get_redirect(session: &mut Session, _: &[&[u8]]) -> Reply<'static> {
     Reply::Integer(options(session).map_or(-1, |tracked| tracked.redirect as i64))
 }

@@ -1,10 +1,9 @@
-//! A command's record as COMMAND INFO and COMMAND DOCS tell it.
+//! Formats a command's spec for COMMAND INFO and COMMAND DOCS.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use base::Format;
-use commands::{Argument, ArgumentKind, Begin, Find, KeySpec, Reply, Spec};
+use engine::{Argument, ArgumentKind, Begin, Find, KeySpec, Reply, Spec};
 
 use super::every;
 use crate::session::handlers::argument::{bulk, map, statuses, word};
@@ -25,7 +24,7 @@ pub(super) fn info(spec: &'static Spec) -> Reply<'static> {
         Reply::Set(spec.tips.iter().map(|tip| word(tip)).collect()),
         Reply::Set(spec.keys.iter().map(key_spec).collect()),
         match spec.subcommands {
-            // As Redis has it.
+            // Redis returns an empty set here, not an array.
             [] => Reply::Set(Vec::new()),
             subcommands => Reply::Array(subcommands.iter().map(info).collect()),
         },
@@ -89,23 +88,19 @@ fn typed(name: &'static str, fields: Vec<(&'static str, Reply<'static>)>) -> Rep
     map(vec![("type", word(name)), ("spec", map(fields))])
 }
 
-/// What each command does, by name.
-pub(super) fn docs(specs: impl Iterator<Item = &'static Spec>, format: Format) -> Reply<'static> {
-    Reply::Map(
-        specs
-            .map(|spec| (word(spec.name), doc(spec, format)))
-            .collect(),
-    )
+/// The reply to `COMMAND DOCS`: the documentation of each command, by name.
+pub(super) fn docs(specs: impl Iterator<Item = &'static Spec>) -> Reply<'static> {
+    Reply::Map(specs.map(|spec| (word(spec.name), doc(spec))).collect())
 }
 
-fn doc(spec: &'static Spec, format: Format) -> Reply<'static> {
+fn doc(spec: &'static Spec) -> Reply<'static> {
     let mut fields = vec![
         ("summary", word(spec.summary)),
         ("since", word(spec.since)),
         ("group", word(spec.group)),
         ("complexity", word(spec.complexity)),
     ];
-    fields.extend(modules::of_command(spec, format).map(|name| ("module", word(name))));
+    fields.extend(modules::of_command(spec).map(|name| ("module", word(name))));
     if let Some((since, instead)) = spec.deprecated {
         fields.push(("doc_flags", statuses(["deprecated"].into_iter())));
         fields.push(("deprecated_since", word(since)));
@@ -116,7 +111,7 @@ fn doc(spec: &'static Spec, format: Format) -> Reply<'static> {
         fields.push(("arguments", all(arguments)));
     }
     if !spec.subcommands.is_empty() {
-        fields.push(("subcommands", docs(spec.subcommands.iter(), format)));
+        fields.push(("subcommands", docs(spec.subcommands.iter())));
     }
     map(fields)
 }

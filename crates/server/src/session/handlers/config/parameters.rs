@@ -1,4 +1,4 @@
-//! What CONFIG knows of this node alone, each with its true value; [`crate::settings`] has what holds for the cluster.
+//! The `CONFIG` parameters of this node only. [`crate::settings`] has the cluster-wide ones.
 
 use std::str::FromStr;
 
@@ -8,28 +8,27 @@ use runtime::Fsync;
 use crate::ports::open_files::allow_clients;
 use crate::shared::Shared;
 
-/// One setting.
+/// One parameter of a node.
 pub(crate) struct Parameter {
     /// Redis's name.
     pub(crate) name: &'static str,
-    /// What is in force.
+    /// Returns the current value.
     pub(crate) get: fn(&Shared) -> String,
     pub(crate) set: Set,
 }
 
-/// What `CONFIG SET` does with a setting.
+/// How `CONFIG SET` handles a parameter.
 pub(crate) enum Set {
-    /// It is `maxclients`, the only one that takes effect at once.
+    /// `maxclients`, the only parameter that can change at run time.
     MaxClients,
-    /// That key of the configuration decides it, when the node starts.
+    /// Fixed at startup by this configuration key.
     AtStart(&'static str),
-    /// It cannot be changed, for that reason.
+    /// Immutable, for this reason.
     Never(&'static str),
 }
 
 impl Parameter {
-    /// Whether the value is another one than that in force. Setting what is in force changes nothing
-    /// and is always accepted.
+    /// Whether `value` differs from the current one. Setting the current value is always accepted.
     pub(super) fn differs(&self, shared: &Shared, value: &[u8]) -> bool {
         !(self.get)(shared)
             .as_bytes()
@@ -37,7 +36,7 @@ impl Parameter {
     }
 }
 
-/// All of them, by name.
+/// All parameters, sorted by name.
 pub(crate) const PARAMETERS: &[Parameter] = &[
     Parameter {
         name: "appendfsync",

@@ -1,18 +1,17 @@
-//! What each section of INFO tells.
+//! The fields of each INFO section.
 
-use base::{Feature, lock};
+use base::lock;
 use coordinator::key_counts::{self, KeyCounts};
 use platform::Process;
 
-use super::super::{modules, redis_version};
+use super::super::{REDIS_VERSION, modules};
 use super::Fields;
 use crate::messaging::pubsub::Kind;
-use crate::ports::placement::LOOK_EVERY;
+use crate::ports::placement::SAMPLE_INTERVAL;
 use crate::settings::Number;
 use crate::shared::Shared;
 
-/// What a node takes without any data, roughly. Beside little data it is most of what there is, and no sign that memory is
-/// fragmented.
+/// The approximate memory of a node without data. The fragmentation ratio allows for it, or a small data set would look fragmented.
 const PROCESS_BYTES: u64 = 64 << 20;
 
 pub(super) fn server(shared: &Shared, fields: &mut Fields) {
@@ -20,8 +19,8 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     let system = rustix::system::uname();
     let now = shared.now();
     let uptime = now.since(facts.started).as_secs();
-    fields.put("redis_version", redis_version(shared));
-    // No commit of Redis is in it.
+    fields.put("redis_version", REDIS_VERSION);
+    // The binary is not built from a Redis commit.
     fields.put("redis_git_sha1", "00000000");
     fields.put("redis_git_dirty", 0);
     fields.put("redis_build_id", facts.version);
@@ -47,9 +46,9 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     fields.put("server_time_usec", now.millis() * 1000);
     fields.put("uptime_in_seconds", uptime);
     fields.put("uptime_in_days", uptime / (24 * 60 * 60));
-    let looks_a_second = 1000 / LOOK_EVERY.as_millis();
-    fields.put("hz", looks_a_second);
-    fields.put("configured_hz", looks_a_second);
+    let samples_per_second = 1000 / SAMPLE_INTERVAL.as_millis();
+    fields.put("hz", samples_per_second);
+    fields.put("configured_hz", samples_per_second);
     fields.put("lru_clock", now.millis() / 1000 % (1 << 24));
     if let Ok(executable) = std::env::current_exe() {
         fields.put("executable", executable.display());
@@ -101,7 +100,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         fields.put("total_system_memory_human", human(total));
     }
     let limit = shared.settings.text_of("maxmemory").parse().unwrap_or(0);
-    // What was loaded is in every shard, what was called in some.
+    // A script from SCRIPT LOAD is in every shard, and one from EVAL only in some.
     let most_scripts = keyspaces.iter().map(|it| it.scripts).max();
     fields.put("number_of_cached_scripts", most_scripts.unwrap_or(0));
     let most_libraries = keyspaces.iter().map(|it| it.libraries).max();
@@ -152,8 +151,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     fields.put("lazyfreed_objects", freed);
 }
 
-/// The log stands for Redis's AOF, and a snapshot for both its dump file and its rewrite. A log that fails ends the process;
-/// one without free space refuses writes.
+/// The `Persistence` section. The `aof_*` fields describe the write-ahead log. A snapshot is reported both as an RDB save and as an AOF
+/// rewrite. `aof_last_write_status` shows only whether the disk is full, because any other failure of the log ends the process.
 pub(super) fn persistence(shared: &Shared, fields: &mut Fields) {
     let snapshot = shared
         .store()
@@ -222,7 +221,7 @@ pub(super) fn tiering(shared: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
-    let totals = shared.metrics.totals();
+    let totals = shared.metrics.totals_without_calls();
     let [commands, input, output] = shared.metrics.rates();
     let kilobytes = |bytes: u64| format!("{:.2}", bytes as f64 / 1024.0);
     fields.put("total_connections_received", totals.connections);
@@ -238,7 +237,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     fields.put("sync_partial_err", 0);
     fields.put("expired_subkeys", totals.expired_fields);
     fields.put("expired_keys", totals.expired);
-    // Reads never remove an expired key; the log does.
+    // All expiry counts as active: keys are removed by log entries, never lazily by a read.
     fields.put("expired_keys_active", totals.expired);
     fields.put("evicted_keys", totals.evicted);
     fields.put("evicted_clients", totals.evicted_clients);
@@ -300,7 +299,7 @@ pub(super) fn stats(shared: &Shared, fields: &mut Fields) {
     );
 }
 
-/// How often each command ran, and how long it took: a write until it was replicated and on disk.
+/// The calls and total time of each command. A write's time includes replication and the disk.
 pub(super) fn command_stats(shared: &Shared, fields: &mut Fields) {
     for (name, command) in shared.metrics.totals().calls {
         let micros = command.nanos / 1000;
@@ -327,17 +326,17 @@ pub(super) fn latency_stats(shared: &Shared, fields: &mut Fields) {
         if command.nanos == 0 {
             continue;
         }
-        let figures = percentiles.iter().map(|percent| {
+        let metrics = percentiles.iter().map(|percent| {
             let micros = command.latencies.percentile(*percent) as f64 / 1000.0;
             format!("p{percent}={micros:.3}")
         });
-        let figures: Vec<String> = figures.collect();
+        let metrics: Vec<String> = metrics.collect();
         let field = format!("latency_percentiles_usec_{name}");
-        fields.put(&field, figures.join(","));
+        fields.put(&field, metrics.join(","));
     }
 }
 
-/// Replication between nodes is not Redis's, so to a client each node stands alone.
+/// The `Replication` section. Nodes replicate through Raft, not Redis replication, so each one reports itself as a master without replicas.
 pub(super) fn replication(shared: &Shared, fields: &mut Fields) {
     fields.put("role", "master");
     fields.put("connected_slaves", 0);
@@ -372,9 +371,10 @@ pub(super) fn cpu(shared: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn error_stats(shared: &Shared, fields: &mut Fields) {
-    // Each core has counted its own selection of the codes that scripts make up.
+    // Scripts can make up error codes, and each core limits the number of those on its own. Apply the limit again to the codes of all cores
+    // together.
     let mut errors = crate::stats::ErrorCounts::default();
-    for (prefix, count) in shared.metrics.totals().errors {
+    for (prefix, count) in shared.metrics.totals_without_calls().errors {
         errors.add(&prefix, count);
     }
     for (prefix, count) in errors.by_code() {
@@ -401,8 +401,8 @@ pub(super) fn keyspace(counts: KeyCounts, fields: &mut Fields) {
     }
 }
 
-pub(super) fn modules(shared: &Shared, fields: &mut Fields) {
-    for (name, version) in modules::all(shared.store().format()) {
+pub(super) fn modules(_: &Shared, fields: &mut Fields) {
+    for (name, version) in modules::all() {
         let rest = "api=1,filters=0,usedby=[],using=[],options=[]";
         fields.put("module", format_args!("name={name},ver={version},{rest}"));
     }
@@ -410,13 +410,10 @@ pub(super) fn modules(shared: &Shared, fields: &mut Fields) {
 
 pub(super) fn search(shared: &Shared, fields: &mut Fields) {
     let store = shared.store();
-    if store.format().lacks(Feature::Search) {
-        return;
-    }
     let version = modules::SEARCH.1;
     let (major, minor, patch) = (version / 10_000, version / 100 % 100, version % 100);
     fields.put("search_version", format_args!("{major}.{minor}.{patch}"));
-    let count = keyspace::indexes::definitions::indexes(&store.settings()).count();
+    let count = keyspace::indexes::definitions::count(&store.settings());
     fields.put("search_number_of_indexes", count);
     let bytes: usize = store.keyspace_metrics().map(|it| it.index_bytes).sum();
     fields.put("search_used_memory_indexes", bytes);
@@ -429,7 +426,7 @@ pub(super) fn search(shared: &Shared, fields: &mut Fields) {
     }
 }
 
-/// The round trip of a peer is -1 until it is known.
+/// The `Piccolo` section. A peer's round-trip time is -1 until it is known.
 pub(super) fn piccolo(shared: &Shared, fields: &mut Fields) {
     let facts = &shared.facts;
     let store = shared.store();
@@ -445,7 +442,7 @@ pub(super) fn piccolo(shared: &Shared, fields: &mut Fields) {
     let http_address = facts.http_address.map(|address| address.to_string());
     fields.put("http_address", http_address.unwrap_or_default());
     let cluster = shared.cluster();
-    // Empty while the node belongs to none.
+    // Empty until the node belongs to a cluster.
     let id = cluster.cluster_id.map(|id| id.to_string());
     fields.put("cluster_id", id.unwrap_or_default());
     fields.put("cluster_state", cluster.state);
@@ -475,7 +472,7 @@ fn without_commas(text: &str) -> String {
     text.replace(',', "_")
 }
 
-/// A part of a whole as Redis writes it; all of nothing is all.
+/// A percentage in Redis's format. It is 100% if `whole` is 0.
 fn percent(part: u64, whole: u64) -> String {
     let percent = match whole {
         0 => 100.0,
@@ -484,7 +481,7 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{percent:.2}%")
 }
 
-/// A size as Redis writes it for people: `1.50M`.
+/// A size in Redis's human-readable format: `1.50M`.
 fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["K", "M", "G", "T", "P"];
     if bytes < 1024 {

@@ -2,14 +2,14 @@
 
 use coordinator::sentinel::Transport;
 
-use super::super::redis_version;
+use super::super::REDIS_VERSION;
 use super::{Fields, Section, section};
 use crate::shared::Shared;
 
 pub(super) const SECTIONS: &[Section] = &[section("Server", server), section("Sentinel", sentinel)];
 
 fn server(shared: &Shared, fields: &mut Fields) {
-    fields.put("redis_version", redis_version(shared));
+    fields.put("redis_version", REDIS_VERSION);
     fields.put("redis_mode", "sentinel");
     fields.put("run_id", &shared.facts.run_id);
 }

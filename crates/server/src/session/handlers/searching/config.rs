@@ -1,6 +1,6 @@
 //! `FT.CONFIG`: the `search-*` settings under their earlier names.
 
-use commands::{Categories, Flags, Reply, Role, Spec, glob};
+use engine::{Categories, Flags, Reply, Role, Spec, glob};
 
 use super::super::argument::{bulk, is, refusal};
 use super::super::{CONTAINER, SessionCommand, config, help_of, run_subcommand, specs};
@@ -48,7 +48,7 @@ const SUBCOMMANDS: &[SessionCommand] = &[
     },
 ];
 
-/// Each option with its setting. The others are limits that do not exist here.
+/// Each option with its setting. Options without one are limits that do not exist here.
 const OPTIONS: [(&str, Option<&str>); 7] = [
     ("DEFAULT_DIALECT", Some("search-default-dialect")),
     ("MAXAGGREGATERESULTS", None),

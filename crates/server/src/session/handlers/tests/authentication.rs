@@ -1,20 +1,22 @@
 use super::data::DataNode;
-use super::{Node, Talk, check};
+use super::{Node, TestClient, check};
 
 const WRONGPASS: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
 const NOAUTH: &str = "-NOAUTH Authentication required.\r\n";
 
-fn guarded() -> Talk {
+fn guarded() -> TestClient {
     Node::new(Some("secret")).connect()
 }
 
 #[test]
 fn hello_answers_in_the_protocol_it_chooses() {
-    let fields = "$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n7.2.5\r\n$5\r\nproto\r\n:P\r\n\
+    let fields = "$6\r\nserver\r\n$5\r\nredis\r\n$7\r\nversion\r\n$5\r\n8.8.0\r\n$5\r\nproto\r\n:P\r\n\
                   $2\r\nid\r\n:1\r\n$4\r\nmode\r\n$10\r\nstandalone\r\n$4\r\nrole\r\n$6\r\nmaster\r\n\
-                  $7\r\nmodules\r\n*0\r\n";
-    let resp2 = format!("*14\r\n{}", fields.replace('P', "2"));
-    let resp3 = format!("%7\r\n{}", fields.replace('P', "3"));
+                  $7\r\nmodules\r\n";
+    let modules = super::run("MODULE LIST");
+    let resp2 = format!("*14\r\n{}{modules}", fields.replace('P', "2"));
+    let modules = modules.replace("*8\r\n", "%4\r\n");
+    let resp3 = format!("%7\r\n{}{modules}", fields.replace('P', "3"));
     check(&[
         ("HELLO", &resp2),
         ("HELLO 2", &resp2),
@@ -26,7 +28,7 @@ fn hello_answers_in_the_protocol_it_chooses() {
 
 #[test]
 fn hello_refuses_as_redis_does() {
-    let mut talk = Node::new(None).connect();
+    let mut connection = Node::new(None).connect();
     for (line, reply) in [
         ("HELLO 4", "-NOPROTO unsupported protocol version\r\n"),
         (
@@ -45,7 +47,7 @@ fn hello_refuses_as_redis_does() {
         ("HELLO 3 AUTH other secret", WRONGPASS),
         ("CLIENT GETNAME", "$-1\r\n"),
     ] {
-        assert_eq!(talk.say(line), reply, "{line}");
+        assert_eq!(connection.run(line), reply, "{line}");
     }
 }
 
@@ -70,7 +72,7 @@ fn nothing_but_the_handshake_runs_before_the_password() {
         ("PING", NOAUTH),
         ("GET a", NOAUTH),
         ("CLIENT ID", NOAUTH),
-        // As in Redis, what is malformed is told so first.
+        // As in Redis, a malformed command is reported before NOAUTH.
         (
             "GET",
             "-ERR wrong number of arguments for 'get' command\r\n",
@@ -99,34 +101,35 @@ fn nothing_but_the_handshake_runs_before_the_password() {
         ("QUIT", "+OK\r\n"),
         ("RESET", "+RESET\r\n"),
     ] {
-        assert_eq!(guarded().say(line), reply, "{line}");
+        assert_eq!(guarded().run(line), reply, "{line}");
     }
 }
 
 #[test]
-fn the_password_opens() {
+fn the_password_authenticates() {
     for line in ["AUTH secret", "AUTH default secret"] {
-        assert_eq!(guarded().say(&format!("{line}\nPING")), "+OK\r\n+PONG\r\n");
+        assert_eq!(guarded().run(&format!("{line}\nPING")), "+OK\r\n+PONG\r\n");
     }
-    let mut talk = guarded();
+    let mut connection = guarded();
     assert!(
-        talk.say("HELLO 3 AUTH default secret")
+        connection
+            .run("HELLO 3 AUTH default secret")
             .starts_with("%7\r\n")
     );
     assert_eq!(
-        talk.say("AUTH wrong\nPING"),
+        connection.run("AUTH wrong\nPING"),
         format!("{WRONGPASS}+PONG\r\n"),
         "a wrong one later takes nothing away"
     );
-    assert_eq!(talk.say("RESET\nPING"), format!("+RESET\r\n{NOAUTH}"));
+    assert_eq!(connection.run("RESET\nPING"), format!("+RESET\r\n{NOAUTH}"));
 }
 
 #[test]
-fn the_limits_of_strangers_end_with_the_password() {
-    let mut talk = guarded();
-    assert!(talk.say("AUTH secret").starts_with("+OK"));
+fn unauthenticated_limits_end_at_login() {
+    let mut connection = guarded();
+    assert!(connection.run("AUTH secret").starts_with("+OK"));
     let large = "x".repeat(20_000);
-    let reply = talk.send(format!("*2\r\n$4\r\nECHO\r\n$20000\r\n{large}\r\n").as_bytes());
+    let reply = connection.send(format!("*2\r\n$4\r\nECHO\r\n$20000\r\n{large}\r\n").as_bytes());
     assert_eq!(reply, format!("$20000\r\n{large}\r\n"));
     let mut stranger = guarded();
     assert_eq!(
@@ -141,12 +144,12 @@ fn a_password_can_be_set_and_taken_away_while_clients_are_connected() {
     let node = DataNode::new();
     let mut first = node.node.connect();
     assert_eq!(
-        node.say(&mut first, "CONFIG SET requirepass new\nPING"),
+        node.run(&mut first, "CONFIG SET requirepass new\nPING"),
         "+OK\r\n+PONG\r\n"
     );
     let mut second = node.node.connect();
-    assert_eq!(node.say(&mut second, "PING"), NOAUTH);
-    let taken_away = node.say(&mut first, "CONFIG SET requirepass \"\"");
+    assert_eq!(node.run(&mut second, "PING"), NOAUTH);
+    let taken_away = node.run(&mut first, "CONFIG SET requirepass \"\"");
     assert_eq!(taken_away, "+OK\r\n");
-    assert_eq!(node.say(&mut second, "PING"), "+PONG\r\n");
+    assert_eq!(node.run(&mut second, "PING"), "+PONG\r\n");
 }

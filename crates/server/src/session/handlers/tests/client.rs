@@ -1,5 +1,5 @@
 use super::data::DataNode;
-use super::{Node, check, say};
+use super::{Node, check, run};
 
 #[test]
 fn a_client_can_be_named() {
@@ -33,7 +33,7 @@ fn a_client_can_be_named() {
 }
 
 #[test]
-fn what_a_client_says_about_itself_is_short() {
+fn client_names_have_a_length_limit() {
     let (fits, too_long) = ("n".repeat(1024), "n".repeat(1025));
     let refused = "-ERR Client names are limited to 1024 bytes.\r\n";
     check(&[
@@ -50,8 +50,8 @@ fn what_a_client_says_about_itself_is_short() {
 
 #[test]
 fn the_line_of_a_client_is_that_of_redis() {
-    let mut talk = Node::new(None).connect();
-    talk.say(
+    let mut connection = Node::new(None).connect();
+    connection.run(
         "HELLO 3 SETNAME me\nSELECT 2\nCLIENT SETINFO LIB-NAME jedis\nCLIENT SETINFO LIB-VER 5.1\n\
          CLIENT NO-TOUCH on",
     );
@@ -61,7 +61,7 @@ fn the_line_of_a_client_is_that_of_redis() {
                 resp=3 lib-name=jedis lib-ver=5.1 io-thread=0 tot-net-in=0 tot-net-out=0 tot-cmds=5 read-events=0 \
                 avg-pipeline-len-sum=5 avg-pipeline-len-cnt=1 omem-shared=0 omem-unshared=0\n";
     let verbatim = |line: &str| format!("={}\r\ntxt:{line}\r\n", line.len() + 4);
-    assert_eq!(talk.say("CLIENT INFO"), verbatim(line));
+    assert_eq!(connection.run("CLIENT INFO"), verbatim(line));
     let line = line
         .replace("client|info", "client|list")
         .replace("cmds=5", "cmds=6")
@@ -70,16 +70,16 @@ fn the_line_of_a_client_is_that_of_redis() {
             "sum=6 avg-pipeline-len-cnt=2",
         )
         .replace('\n', " capa= node=a\n");
-    assert_eq!(talk.say("CLIENT LIST"), verbatim(&line));
+    assert_eq!(connection.run("CLIENT LIST"), verbatim(&line));
 }
 
 #[test]
 fn lists_are_filtered() {
     let node = Node::new(None);
-    let mut talk = node.connect();
+    let mut connection = node.connect();
     let mut others = [node.connect(), node.connect()];
-    others[0].say("CLIENT SETNAME two\nSELECT 2\nCLIENT SETINFO LIB-NAME lib\nCLIENT CAPA other redirect\nMULTI");
-    others[1].say(
+    others[0].run("CLIENT SETNAME two\nSELECT 2\nCLIENT SETINFO LIB-NAME lib\nCLIENT CAPA other redirect\nMULTI");
+    others[1].run(
         "CLIENT SETINFO LIB-VER 1.0\nCLIENT SETNAME three\nRESET\nREADONLY\nCLIENT NO-TOUCH on",
     );
     let ids = |reply: String| -> Vec<String> {
@@ -88,9 +88,12 @@ fn lists_are_filtered() {
             .filter_map(|word| word.strip_prefix("id=").map(Into::into))
             .collect()
     };
-    assert_eq!(ids(talk.say("CLIENT LIST")), ["1", "2", "3"]);
-    assert_eq!(ids(talk.say("CLIENT LIST ID 3 1 9 -4")), ["1", "3"]);
-    assert_eq!(ids(talk.say("CLIENT LIST TYPE normal")), ["1", "2", "3"]);
+    assert_eq!(ids(connection.run("CLIENT LIST")), ["1", "2", "3"]);
+    assert_eq!(ids(connection.run("CLIENT LIST ID 3 1 9 -4")), ["1", "3"]);
+    assert_eq!(
+        ids(connection.run("CLIENT LIST TYPE normal")),
+        ["1", "2", "3"]
+    );
     for (filters, expected) in [
         ("TYPE normal ID 1 ID 3", "13"),
         ("NOT-ID 1 2", "3"),
@@ -108,7 +111,7 @@ fn lists_are_filtered() {
         ("NOT-TYPE primary NOT-CAPA r", "13"),
         ("IDLE 1000", ""),
     ] {
-        let listed = ids(talk.say(&format!("CLIENT LIST {filters}")));
+        let listed = ids(connection.run(&format!("CLIENT LIST {filters}")));
         assert_eq!(listed.concat(), expected, "{filters}");
     }
     for (line, reply) in [
@@ -128,14 +131,14 @@ fn lists_are_filtered() {
         ("CLIENT LIST ID", "-ERR syntax error\r\n"),
         ("CLIENT LIST ID 1 x", "-ERR Invalid client ID\r\n"),
     ] {
-        assert_eq!(talk.say(line), reply, "{line}");
+        assert_eq!(connection.run(line), reply, "{line}");
     }
 }
 
 #[test]
 fn clients_are_killed() {
     let node = Node::new(None);
-    let mut talk = node.connect();
+    let mut connection = node.connect();
     let others = [node.connect(), node.connect()];
     for (line, reply) in [
         ("CLIENT KILL 1.2.3.4:5", "-ERR No such client\r\n"),
@@ -163,30 +166,30 @@ fn clients_are_killed() {
         ("CLIENT KILL ID 2 FOO", "-ERR syntax error\r\n"),
         ("CLIENT KILL ID 2 SKIPME yes", ":1\r\n"),
     ] {
-        assert_eq!(talk.say(line), reply, "{line}");
+        assert_eq!(connection.run(line), reply, "{line}");
     }
     assert_eq!(node.server.connected(), 2, "at once");
     assert_eq!(others[0].client.id, 2);
-    assert_eq!(talk.say("CLIENT KILL LADDR 127.0.0.1:6379"), ":1\r\n");
-    assert_eq!(talk.closed, None);
+    assert_eq!(connection.run("CLIENT KILL LADDR 127.0.0.1:6379"), ":1\r\n");
+    assert_eq!(connection.closed, None);
     assert_eq!(
-        talk.say("CLIENT KILL 127.0.0.1:50000\nPING"),
+        connection.run("CLIENT KILL 127.0.0.1:50000\nPING"),
         "+OK\r\n",
         "its own connection, after the reply"
     );
-    assert!(talk.closed.is_some());
+    assert!(connection.closed.is_some());
 }
 
 #[test]
 fn commands_of_transactions_and_scripts_are_counted() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let script = "EVAL \"redis.call('ping') redis.call('get', 'a')\" 0";
-    node.say(
-        &mut talk,
+    node.run(
+        &mut connection,
         &format!("MULTI\nSET a 1\nPING\nEXEC\n{script}\nWATCH a b"),
     );
-    let line = node.say(&mut talk, "CLIENT INFO");
+    let line = node.run(&mut connection, "CLIENT INFO");
     assert!(
         line.contains(" watch=2 ") && line.contains(" tot-cmds=8 "),
         "{line}"
@@ -199,12 +202,12 @@ fn a_write_pause_lets_scripts_without_writes_run() {
     let mut admin = node.node.connect();
     let library = "#!lua name=l\\nredis.register_function{function_name='r', callback=function() end, flags={'no-writes'}} \
                    redis.register_function('w', function() end)";
-    node.say(
+    node.run(
         &mut admin,
         &format!("FUNCTION LOAD \"{library}\"\nCLIENT PAUSE 600000 WRITE"),
     );
     let reads = "\"#!lua flags=no-writes\\nreturn 1\"";
-    let loaded = node.say(&mut admin, &format!("SCRIPT LOAD {reads}"));
+    let loaded = node.run(&mut admin, &format!("SCRIPT LOAD {reads}"));
     let sha = loaded.lines().nth(1).unwrap();
     for (lines, is_held) in [
         (format!("EVAL {reads} 0\nEVALSHA {sha} 0\nFCALL r 0"), false),
@@ -214,9 +217,13 @@ fn a_write_pause_lets_scripts_without_writes_run() {
         ("MULTI\nPUBLISH a b\nEXEC".into(), true),
     ] {
         let input = lines.replace('\n', "\r\n") + "\r\n";
-        let (mut talk, mut consumed) = (node.node.connect(), 0);
-        talk.session
-            .take_commands(input.as_bytes(), &mut consumed, &mut Vec::new(), &talk.core);
+        let (mut connection, mut consumed) = (node.node.connect(), 0);
+        connection.session.dispatch(
+            input.as_bytes(),
+            &mut consumed,
+            &mut Vec::new(),
+            &connection.core,
+        );
         assert_eq!(consumed < input.len(), is_held, "{lines}");
     }
 }
@@ -224,13 +231,13 @@ fn a_write_pause_lets_scripts_without_writes_run() {
 #[test]
 fn a_synchronous_flush_returns_once_its_values_are_freed() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
-    let info = node.say(&mut talk, "MSET a 1 b 2 c 3\nFLUSHALL\nINFO memory");
+    let mut connection = node.node.connect();
+    let info = node.run(&mut connection, "MSET a 1 b 2 c 3\nFLUSHALL\nINFO memory");
     assert!(
         info.contains("lazyfree_pending_objects:0\r\nlazyfreed_objects:3\r\n"),
         "{info}"
     );
-    let info = node.say(&mut talk, "CONFIG RESETSTAT\nINFO memory");
+    let info = node.run(&mut connection, "CONFIG RESETSTAT\nINFO memory");
     assert!(info.contains("lazyfreed_objects:0\r\n"), "{info}");
 }
 
@@ -268,12 +275,12 @@ fn replies_can_be_turned_off() {
 }
 
 #[test]
-fn help_tells_every_subcommand() {
-    let reply = say("CLIENT HELP");
+fn help_lists_every_subcommand() {
+    let reply = run("CLIENT HELP");
     assert!(reply.starts_with(
         "*41\r\n+CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:\r\n+CACHING YES | NO\r\n"
     ));
     assert!(reply.contains("\r\n+SETNAME name\r\n+    Names this connection.\r\n"));
-    assert!(say("config help").starts_with("*11\r\n+CONFIG <subcommand>"));
-    assert!(say("COMMAND HELP").starts_with("*15\r\n+COMMAND <subcommand>"));
+    assert!(run("config help").starts_with("*11\r\n+CONFIG <subcommand>"));
+    assert!(run("COMMAND HELP").starts_with("*15\r\n+COMMAND <subcommand>"));
 }

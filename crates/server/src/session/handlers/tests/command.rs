@@ -1,7 +1,7 @@
-use super::{Node, check, say};
+use super::{Node, check, run};
 
 #[test]
-fn records_are_told_in_the_form_of_redis() {
+fn specs_are_reported_as_in_redis() {
     check(&[
         (
             "COMMAND INFO ping foo",
@@ -24,26 +24,28 @@ fn records_are_told_in_the_form_of_redis() {
         ),
         ("COMMAND INFO foo|bar", "*1\r\n$-1\r\n"),
     ]);
-    let resp3 = say("HELLO 3\nCOMMAND INFO get");
+    let resp3 = run("HELLO 3\nCOMMAND INFO get");
     assert!(
         resp3.contains("~2\r\n+readonly") && resp3.contains("~1\r\n%3\r\n$5\r\nflags\r\n~2\r\n")
     );
 }
 
 #[test]
-fn all_are_told_when_none_is_named() {
-    let mut talk = Node::new(None).connect();
-    let count = talk.say("COMMAND COUNT");
+fn all_commands_are_reported_by_default() {
+    let mut connection = Node::new(None).connect();
+    let count = connection.run("COMMAND COUNT");
     let count = count.trim_start_matches(':').trim_end();
     assert!(
-        talk.say("COMMAND")
+        connection
+            .run("COMMAND")
             .starts_with(&format!("*{count}\r\n*10\r\n"))
     );
-    assert_eq!(talk.say("COMMAND"), talk.say("COMMAND INFO"));
-    assert!(talk.say("COMMAND LIST").contains("client|id"));
-    talk.say("HELLO 3");
+    assert_eq!(connection.run("COMMAND"), connection.run("COMMAND INFO"));
+    assert!(connection.run("COMMAND LIST").contains("client|id"));
+    connection.run("HELLO 3");
     assert!(
-        talk.say("COMMAND DOCS")
+        connection
+            .run("COMMAND DOCS")
             .starts_with(&format!("%{count}\r\n$"))
     );
 }
@@ -60,10 +62,10 @@ fn documentation_is_a_map_of_maps() {
              $4\r\nname\r\n$7\r\nmessage\r\n$4\r\ntype\r\n$6\r\nstring\r\n",
         ),
     ]);
-    let docs = say("HELLO 3\nCOMMAND DOCS acl getset");
+    let docs = run("HELLO 3\nCOMMAND DOCS acl getset");
     assert!(docs.contains("$11\r\nsubcommands\r\n%13\r\n$7\r\nacl|cat\r\n%5\r\n"));
     assert!(docs.contains("$9\r\ndoc_flags\r\n~1\r\n+deprecated\r\n$16\r\ndeprecated_since\r\n"));
-    let docs = say("HELLO 3\nCOMMAND DOCS mset client");
+    let docs = run("HELLO 3\nCOMMAND DOCS mset client");
     for argument in [
         "$4\r\ntype\r\n$3\r\nkey\r\n$14\r\nkey_spec_index\r\n:0\r\n",
         "$5\r\nblock\r\n$5\r\nflags\r\n~1\r\n+multiple\r\n$9\r\narguments\r\n*2\r\n",
@@ -86,12 +88,12 @@ fn names_are_filtered() {
         ("COMMAND LIST FILTERBY", "-ERR syntax error\r\n"),
         ("COMMAND LIST FILTERBY FOO x", "-ERR syntax error\r\n"),
     ]);
-    let connection = say("COMMAND LIST FILTERBY ACLCAT Connection");
+    let connection = run("COMMAND LIST FILTERBY ACLCAT Connection");
     assert!(connection.contains("$9\r\nclient|id\r\n") && !connection.contains("$3\r\nget\r\n"));
 }
 
 #[test]
-fn the_keys_of_calls_are_told() {
+fn getkeys_returns_the_keys() {
     check(&[
         ("COMMAND GETKEYS get a", "*1\r\n$1\r\na\r\n"),
         (

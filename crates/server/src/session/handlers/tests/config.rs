@@ -6,7 +6,7 @@ use base::Timestamp;
 
 use super::super::config::parameters::PARAMETERS;
 use super::data::DataNode;
-use super::{Node, Talk, check, say};
+use super::{Node, TestClient, check, run};
 use crate::settings::table::{SETTINGS, Setting};
 
 #[test]
@@ -44,7 +44,7 @@ fn settings_are_found_by_name_and_pattern() {
             "-ERR unknown subcommand 'FOO'. Try CONFIG HELP.\r\n",
         ),
     ]);
-    let all = say("HELLO 3\nCONFIG GET *");
+    let all = run("HELLO 3\nCONFIG GET *");
     let former = SETTINGS
         .iter()
         .filter(|setting| !setting.older_name.is_empty());
@@ -105,45 +105,45 @@ fn settings_are_refused_as_redis_refuses_them() {
 }
 
 #[test]
-fn what_is_in_force_may_be_set_again() {
+fn current_values_may_be_set_again() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     assert_eq!(
-        node.say(&mut talk, "CONFIG SET requirepass secret"),
+        node.run(&mut connection, "CONFIG SET requirepass secret"),
         "+OK\r\n"
     );
-    let all = node.say(&mut talk, "CONFIG GET *");
+    let all = node.run(&mut connection, "CONFIG GET *");
     let values: Vec<&str> = all.split("\r\n").skip(2).step_by(2).collect();
     for pair in values.as_chunks::<2>().0 {
         let line = format!("CONFIG SET {} \"{}\"", pair[0], pair[1]);
-        assert_eq!(node.say(&mut talk, &line), "+OK\r\n", "{line}");
+        assert_eq!(node.run(&mut connection, &line), "+OK\r\n", "{line}");
     }
-    assert_eq!(node.say(&mut talk, "CONFIG GET *"), all);
+    assert_eq!(node.run(&mut connection, "CONFIG GET *"), all);
     assert!(!all.contains("secret"));
     let mut other = node.node.connect();
-    assert_eq!(node.say(&mut other, "AUTH secret"), "+OK\r\n");
+    assert_eq!(node.run(&mut other, "AUTH secret"), "+OK\r\n");
 }
 
 #[test]
 fn settings_change_together_or_not_at_all() {
     for shards in [1, 3] {
         let node = DataNode::of_shards(shards);
-        let mut talk = node.node.connect();
-        let mut say = |line: &str| node.say(&mut talk, line);
-        let refused = say("CONFIG SET maxclients 50 hash-max-ziplist-entries 1 port 1");
+        let mut connection = node.node.connect();
+        let mut run = |line: &str| node.run(&mut connection, line);
+        let refused = run("CONFIG SET maxclients 50 hash-max-ziplist-entries 1 port 1");
         assert!(refused.starts_with("-ERR CONFIG SET failed"), "{refused}");
-        assert!(say("CONFIG GET maxclients").ends_with("\r\n100\r\n"));
-        let set = say("CONFIG SET maxclients 50 hash-max-ziplist-entries 1 slowlog-max-len 7");
+        assert!(run("CONFIG GET maxclients").ends_with("\r\n100\r\n"));
+        let set = run("CONFIG SET maxclients 50 hash-max-ziplist-entries 1 slowlog-max-len 7");
         assert_eq!(set, "+OK\r\n");
-        assert!(say("CONFIG GET maxclients").ends_with("\r\n50\r\n"));
-        assert!(say("CONFIG GET slowlog-max-len").ends_with("\r\n7\r\n"));
-        assert_eq!(say("CONFIG GET \"\""), "*0\r\n");
-        assert!(say("CONFIG SET \"\" allchannels").starts_with("-ERR Unknown option"));
-        assert!(say("CONFIG GET hash-max-listpack-entries").ends_with("\r\n1\r\n"));
+        assert!(run("CONFIG GET maxclients").ends_with("\r\n50\r\n"));
+        assert!(run("CONFIG GET slowlog-max-len").ends_with("\r\n7\r\n"));
+        assert_eq!(run("CONFIG GET \"\""), "*0\r\n");
+        assert!(run("CONFIG SET \"\" allchannels").starts_with("-ERR Unknown option"));
+        assert!(run("CONFIG GET hash-max-listpack-entries").ends_with("\r\n1\r\n"));
         // Keys of all shards.
         for key in ["a", "b", "c", "d", "e"] {
-            say(&format!("HSET {key} one 1 two 2"));
-            let encoding = say(&format!("OBJECT ENCODING {key}"));
+            run(&format!("HSET {key} one 1 two 2"));
+            let encoding = run(&format!("OBJECT ENCODING {key}"));
             assert_eq!(encoding, "$9\r\nhashtable\r\n", "{key} of {shards} shards");
         }
     }
@@ -152,47 +152,49 @@ fn settings_change_together_or_not_at_all() {
 #[test]
 fn settings_change_in_transactions() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let lines = "MULTI\nSET a 1\nCONFIG SET timeout 7\nCONFIG SET timeout x\nEXEC";
-    let replies = node.say(&mut talk, lines);
+    let replies = node.run(&mut connection, lines);
     assert!(
         replies.contains("*3\r\n+OK\r\n+OK\r\n-ERR CONFIG SET failed"),
         "{replies}"
     );
-    let timeout = node.say(&mut talk, "CONFIG GET timeout");
+    let timeout = node.run(&mut connection, "CONFIG GET timeout");
     assert!(timeout.ends_with("\r\n7\r\n"), "{timeout}");
 }
 
 #[test]
-fn idle_clients_are_hung_up_on_but_for_those_who_listen() {
+fn idle_clients_are_closed_except_subscribers() {
     let node = DataNode::new();
     let shared = node.node.server.shared();
     let mut idle = node.node.connect();
     let mut listening = node.node.connect();
-    node.say(&mut listening, "SUBSCRIBE news");
-    let is_killed = |talk: &Talk| {
+    node.run(&mut listening, "SUBSCRIBE news");
+    let is_killed = |connection: &TestClient| {
         let mut context = Context::from_waker(Waker::noop());
-        pin!(talk.client.killed()).poll(&mut context).is_ready()
+        pin!(connection.client.killed())
+            .poll(&mut context)
+            .is_ready()
     };
     let later = Timestamp::from_millis(shared.now().millis() + 9_500);
     shared.end_idle(later);
     assert!(!is_killed(&idle), "there is no limit");
-    assert_eq!(node.say(&mut idle, "CONFIG SET timeout 10"), "+OK\r\n");
+    assert_eq!(node.run(&mut idle, "CONFIG SET timeout 10"), "+OK\r\n");
     shared.end_idle(later);
     assert!(!is_killed(&idle), "it was not idle for so long");
-    assert_eq!(node.say(&mut idle, "CONFIG SET timeout 8"), "+OK\r\n");
+    assert_eq!(node.run(&mut idle, "CONFIG SET timeout 8"), "+OK\r\n");
     shared.end_idle(later);
     assert!(is_killed(&idle) && !is_killed(&listening));
 }
 
-/// The tables of the settings as the documentation has them.
+/// The manual's tables of settings.
 fn tables() -> String {
     let mut text = String::from("| setting | default | description |\n| --- | --- | --- |\n");
     let name = |setting: &Setting| match setting.older_name {
         "" => format!("`{}`", setting.name),
         older => format!("`{}` (or `{older}`)", setting.name),
     };
-    for setting in SETTINGS.iter().filter(|setting| setting.in_force) {
+    for setting in SETTINGS.iter().filter(|setting| setting.has_effect) {
         let default = match setting.default {
             "" => "none".to_owned(),
             text => format!("`{text}`"),
@@ -201,7 +203,7 @@ fn tables() -> String {
     }
     text += "\n| without effect | why |\n| --- | --- |\n";
     let mut reasons: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for setting in SETTINGS.iter().filter(|setting| !setting.in_force) {
+    for setting in SETTINGS.iter().filter(|setting| !setting.has_effect) {
         let names = reasons.entry(setting.note).or_default();
         names.push(name(setting));
     }
@@ -225,9 +227,9 @@ fn the_documentation_has_all_settings() {
 #[test]
 fn counters_are_set_to_zero() {
     let node = Node::new(None);
-    let mut talk = node.connect();
-    talk.say("FOO\nGET a\nPING");
-    let info = talk.say("INFO stats errorstats");
+    let mut connection = node.connect();
+    connection.run("FOO\nGET a\nPING");
+    let info = connection.run("INFO stats errorstats");
     for part in [
         "total_error_replies:2\r\n",
         "total_commands_processed:2\r\n",
@@ -236,8 +238,8 @@ fn counters_are_set_to_zero() {
     ] {
         assert!(info.contains(part), "{part} in {info}");
     }
-    assert_eq!(talk.say("CONFIG RESETSTAT"), "+OK\r\n");
-    let info = talk.say("INFO stats errorstats");
+    assert_eq!(connection.run("CONFIG RESETSTAT"), "+OK\r\n");
+    let info = connection.run("INFO stats errorstats");
     assert!(info.contains("total_error_replies:0\r\n") && info.ends_with("# Errorstats\r\n\r\n"));
 }
 

@@ -36,18 +36,21 @@ fn replies_are_those_of_redis() {
 
 #[test]
 fn quit_ends_the_connection_after_its_reply() {
-    let mut talk = Node::new(None).connect();
-    assert_eq!(talk.say("QUIT now\nPING"), "+OK\r\n");
-    assert_eq!(talk.closed, Some("the client quit"));
+    let mut connection = Node::new(None).connect();
+    assert_eq!(connection.run("QUIT now\nPING"), "+OK\r\n");
+    assert_eq!(connection.closed, Some("the client quit"));
 }
 
 #[test]
 fn reset_makes_a_connection_like_new() {
-    let mut talk = Node::new(None).connect();
-    talk.say("HELLO 3 SETNAME me\nSELECT 3\nCLIENT NO-EVICT on\nCLIENT REPLY OFF");
-    assert_eq!(talk.say("CLIENT REPLY ON\nRESET"), "+OK\r\n+RESET\r\n");
-    assert_eq!(talk.say("CLIENT GETNAME"), "$-1\r\n");
-    let line = talk.say("CLIENT INFO");
+    let mut connection = Node::new(None).connect();
+    connection.run("HELLO 3 SETNAME me\nSELECT 3\nCLIENT NO-EVICT on\nCLIENT REPLY OFF");
+    assert_eq!(
+        connection.run("CLIENT REPLY ON\nRESET"),
+        "+OK\r\n+RESET\r\n"
+    );
+    assert_eq!(connection.run("CLIENT GETNAME"), "$-1\r\n");
+    let line = connection.run("CLIENT INFO");
     for part in [" name= ", " db=0 ", " flags=N ", " resp=2 "] {
         assert!(line.contains(part), "{part} in {line}");
     }
@@ -56,15 +59,15 @@ fn reset_makes_a_connection_like_new() {
 #[test]
 fn http_gets_no_answer() {
     for line in ["POST / HTTP/1.1\nPING", "Host: localhost\nPING"] {
-        let mut talk = Node::new(Some("secret")).connect();
-        assert_eq!(talk.say(line), "");
-        assert_eq!(talk.closed, Some("it sent an HTTP request"));
+        let mut connection = Node::new(Some("secret")).connect();
+        assert_eq!(connection.run(line), "");
+        assert_eq!(connection.closed, Some("it sent an HTTP request"));
     }
 }
 
 #[test]
 fn the_time_is_in_seconds_and_microseconds() {
-    let reply = super::say("TIME");
+    let reply = super::run("TIME");
     let parts: Vec<&str> = reply.split("\r\n").collect();
     assert_eq!(parts[0], "*2");
     assert!(parts[2].parse::<u64>().unwrap() > 1_600_000_000);

@@ -1,10 +1,10 @@
-//! Sessions of a node that holds data: where commands of the session and of the data meet.
+//! Sessions of a node that holds data, which mix session commands and data commands.
 
 use std::rc::Rc;
 
 use base::{ClusterId, Incarnation, Lineage, NodeId};
-use commands::Reply;
 use coordinator::Batch;
+use engine::Reply;
 use golden::Value;
 use golden::socket::{encode, read_reply};
 use runtime::{ClusterMap, Dirs, Founder, ReadGuard, Store};
@@ -12,10 +12,10 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 use tokio::task::yield_now;
 
-use super::{Node, Talk};
+use super::{Node, TestClient};
 use crate::session::Step;
 
-/// A node that holds data, in a folder of its own.
+/// A node that holds data, in its own directory.
 pub(super) struct DataNode {
     pub(super) node: Node,
     runtime: LocalRuntime,
@@ -40,7 +40,7 @@ impl DataNode {
             address: "127.0.0.1:19919".into(),
             redis: "127.0.0.1:6379".into(),
             version: "1.2.3".into(),
-            formats: 1,
+            formats: runtime::FORMATS,
             zone: None,
         };
         let map = ClusterMap::founding(ClusterId(0xdef), &[founder], shards, 3, 1);
@@ -67,47 +67,47 @@ impl DataNode {
         }
     }
 
-    /// Inline commands, one a line, all in one read; what comes back.
-    pub(super) fn say(&self, talk: &mut Talk, lines: &str) -> String {
-        self.say_if(talk, lines, |guard| guard.still_valid())
+    /// Sends inline commands, one per line, as a single read, and returns the output.
+    pub(super) fn run(&self, connection: &mut TestClient, lines: &str) -> String {
+        self.run_with(connection, lines, |guard| guard.still_valid())
     }
 
-    /// As [`DataNode::say`], with somebody else to say what is up to date after it was read.
-    pub(super) fn say_if(
+    /// As [`DataNode::run`], with a custom check of whether reads are still valid.
+    pub(super) fn run_with(
         &self,
-        talk: &mut Talk,
+        connection: &mut TestClient,
         lines: &str,
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> String {
         let input = lines.replace('\n', "\r\n") + "\r\n";
-        let output = self.send_if(talk, input.as_bytes(), still_valid);
+        let output = self.send_if(connection, input.as_bytes(), still_valid);
         String::from_utf8(output).unwrap()
     }
 
     /// One command, and its reply.
-    pub(super) fn call<A: AsRef<[u8]>>(&self, talk: &mut Talk, args: &[A]) -> Value {
+    pub(super) fn call<A: AsRef<[u8]>>(&self, connection: &mut TestClient, args: &[A]) -> Value {
         let mut input = Vec::new();
         encode(&mut input, args);
-        let output = self.send_if(talk, &input, |guard| guard.still_valid());
+        let output = self.send_if(connection, &input, |guard| guard.still_valid());
         read_reply(&mut output.as_slice()).unwrap()
     }
 
     fn send_if(
         &self,
-        talk: &mut Talk,
+        connection: &mut TestClient,
         mut input: &[u8],
         still_valid: fn(&ReadGuard<'_>) -> bool,
     ) -> Vec<u8> {
         let (mut sent, mut output) = (Vec::new(), Vec::new());
         self.runtime.block_on(async {
-            while talk.closed.is_none() {
+            while connection.closed.is_none() {
                 let mut consumed = 0;
                 sent.append(&mut output);
-                let step = talk.session.take_commands_if(
+                let step = connection.session.dispatch_with(
                     input,
                     &mut consumed,
                     &mut output,
-                    &talk.core,
+                    &connection.core,
                     still_valid,
                     None,
                 );
@@ -116,37 +116,46 @@ impl DataNode {
                 match step {
                     Step::NeedsInput => break,
                     Step::Join(with_events) => {
-                        let joined = talk.session.join(with_events, &talk.core).await;
-                        talk.session.note_joined(joined);
+                        let joined = connection.session.join(with_events, &connection.core).await;
+                        connection.session.note_joined(joined);
                     }
-                    Step::Prepare => talk.session.prepare_searches(&talk.core).await,
-                    Step::Flush | Step::AwaitRoom { .. } => {}
+                    Step::Prepare => connection.session.prepare_searches(&connection.core).await,
+                    Step::Flush | Step::AwaitBudget { .. } => {}
                     Step::Confirm => unreachable!("early reads were not allowed"),
                     Step::Pause => {
-                        let shared = &talk.core.shared;
+                        let shared = &connection.core.shared;
                         shared.pause.over(shared.now()).await;
                     }
-                    Step::Close(why) => talk.closed = Some(why),
+                    Step::Close(why) => connection.closed = Some(why),
                     Step::Submit(mut batch) => {
-                        batch.submit(&*talk.core.core).await;
-                        talk.session.answer(batch, taken, &mut output, &talk.core);
-                        talk.session.finish(&mut output, &talk.core).await;
+                        batch.submit(&*connection.core.core).await;
+                        connection
+                            .session
+                            .answer(batch, taken, &mut output, &connection.core);
+                        connection
+                            .session
+                            .finish(&mut output, &connection.core)
+                            .await;
                     }
                     Step::Wait { mut batch, timeout } => {
                         let over = async {
                             tokio::time::sleep(timeout.expect("no test waits for ever")).await;
                             Reply::NullArray
                         };
-                        batch.wait(&*talk.core.core, over).await;
-                        talk.session.answer(batch, taken, &mut output, &talk.core);
+                        batch.wait(&*connection.core.core, over).await;
+                        connection
+                            .session
+                            .answer(batch, taken, &mut output, &connection.core);
                     }
-                    Step::Ask(asked) => {
-                        let reply = talk.session.carry_out(asked, &talk.core).await;
-                        talk.session.answer_asked(&reply, taken, &mut output);
+                    Step::Defer(deferred) => {
+                        let reply = connection.session.execute(deferred, &connection.core).await;
+                        connection
+                            .session
+                            .answer_deferred(&reply, taken, &mut output);
                     }
                     Step::Publish(publications) => {
-                        let counts = talk.core.publish(&publications).await;
-                        talk.session.answer_publications(
+                        let counts = connection.core.publish(&publications).await;
+                        connection.session.answer_publications(
                             &publications,
                             &counts,
                             taken,
@@ -162,10 +171,17 @@ impl DataNode {
 }
 
 impl DataNode {
-    /// Has the shards answer a batch.
-    pub(super) fn submit(&self, talk: &mut Talk, mut batch: Box<Batch>, output: &mut Vec<u8>) {
-        self.runtime.block_on(batch.submit(&*talk.core.core));
-        talk.session.answer(batch, &[], output, &talk.core);
+    /// Submits a batch to the shards, and appends its replies.
+    pub(super) fn submit(
+        &self,
+        connection: &mut TestClient,
+        mut batch: Box<Batch>,
+        output: &mut Vec<u8>,
+    ) {
+        self.runtime.block_on(batch.submit(&*connection.core.core));
+        connection
+            .session
+            .answer(batch, &[], output, &connection.core);
     }
 }
 
@@ -196,8 +212,8 @@ fn silence_counts_replies_of_writes_and_of_reads() {
             ":8\r\n-ERR value is not an integer or out of range\r\n+PONG\r\n",
         ),
     ] {
-        let mut talk = node.node.connect();
-        assert_eq!(node.say(&mut talk, lines), reply, "{lines}");
+        let mut connection = node.node.connect();
+        assert_eq!(node.run(&mut connection, lines), reply, "{lines}");
     }
 }
 
@@ -219,22 +235,22 @@ fn commands_that_are_parsed_ahead_get_the_replies_of_inline_ones() {
     )
     .repeat(3);
     let (inline, ahead) = (DataNode::new(), DataNode::new());
-    let expected = inline.say(&mut inline.node.connect(), &lines);
+    let expected = inline.run(&mut inline.node.connect(), &lines);
     assert!(expected.contains("$1\r\n4\r\n"), "{expected}");
     for is_valid in [|_: &ReadGuard<'_>| true, |_: &ReadGuard<'_>| false] {
-        let mut talk = ahead.node.connect();
-        let replies = ahead.send_if(&mut talk, &arrays(&lines), is_valid);
+        let mut connection = ahead.node.connect();
+        let replies = ahead.send_if(&mut connection, &arrays(&lines), is_valid);
         assert_eq!(String::from_utf8(replies).unwrap(), expected);
-        ahead.say(&mut talk, "FLUSHALL");
+        ahead.run(&mut connection, "FLUSHALL");
     }
 }
 
 #[test]
 fn commands_behind_a_reset_are_parsed_with_the_limits_of_unauthenticated_clients() {
-    let mut talk = Node::new(Some("secret")).connect();
+    let mut connection = Node::new(Some("secret")).connect();
     let input = arrays("AUTH secret\nPING\nRESET\nMGET 1 2 3 4 5 6 7 8 9 10");
     assert_eq!(
-        talk.send(&input),
+        connection.send(&input),
         "+OK\r\n+PONG\r\n+RESET\r\n-ERR Protocol error: unauthenticated multibulk length\r\n"
     );
 }
@@ -242,10 +258,10 @@ fn commands_behind_a_reset_are_parsed_with_the_limits_of_unauthenticated_clients
 #[test]
 fn replies_keep_the_order_of_the_commands() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let lines =
         "SET a 1\nSELECT 1\nSET a 2\nGET a\nFOO\nSELECT 0\nGET a\nHELLO 3\nGET none\nDBSIZE";
-    let replies = node.say(&mut talk, lines);
+    let replies = node.run(&mut connection, lines);
     let (before, after) = replies.split_once("%7\r\n").unwrap();
     assert_eq!(
         before,
@@ -253,23 +269,23 @@ fn replies_keep_the_order_of_the_commands() {
          +OK\r\n$1\r\n1\r\n"
     );
     assert!(after.ends_with("*0\r\n_\r\n:1\r\n"), "{after}");
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     assert_eq!(
-        node.say(&mut talk, "SET a 3\nPOST / HTTP/1.1\nGET a"),
+        node.run(&mut connection, "SET a 3\nPOST / HTTP/1.1\nGET a"),
         "+OK\r\n"
     );
-    assert!(talk.closed.is_some());
+    assert!(connection.closed.is_some());
 }
 
 #[test]
 fn info_counts_keys_memory_and_errors() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
-    node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    node.run(
+        &mut connection,
         "MSET a 1 b 2\nEXPIRE a 1000\nSELECT 9\nSET c 3\nINCRBY c x\nSETRANGE c -1 x",
     );
-    let info = node.say(&mut talk, "INFO");
+    let info = node.run(&mut connection, "INFO");
     for part in [
         "\r\n# Keyspace\r\ndb0:keys=2,expires=1,avg_ttl=",
         "\r\ndb9:keys=1,expires=0,avg_ttl=0,subexpiry=0\r\n",
@@ -288,8 +304,8 @@ fn the_last_command_of_a_client_is_shown_with_its_subcommand() {
     let node = DataNode::new();
     let mut first = node.node.connect();
     let mut second = node.node.connect();
-    node.say(&mut first, "SELECT 4\nOBJECT ENCODING a");
-    let list = node.say(&mut second, "CLIENT LIST ID 1");
+    node.run(&mut first, "SELECT 4\nOBJECT ENCODING a");
+    let list = node.run(&mut second, "CLIENT LIST ID 1");
     assert!(
         list.contains(" db=4 ") && list.contains(" cmd=object|encoding "),
         "{list}"
@@ -299,12 +315,12 @@ fn the_last_command_of_a_client_is_shown_with_its_subcommand() {
 #[test]
 fn writes_share_an_entry_with_select_and_ping_between_them() {
     let data = DataNode::new();
-    let mut talk = data.node.connect();
+    let mut connection = data.node.connect();
     let applied = || data.node.core.core.store().statuses()[0].applied;
     let before = applied();
     let lines = "INCR n\nSELECT 1\nINCR n\nPING\nSELECT 99\nECHO\nINCR n\nECHO e";
     assert_eq!(
-        data.say(&mut talk, lines),
+        data.run(&mut connection, lines),
         ":1\r\n+OK\r\n:1\r\n+PONG\r\n-ERR DB index is out of range\r\n\
          -ERR wrong number of arguments for 'echo' command\r\n:2\r\n$1\r\ne\r\n"
     );

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::{env, fs};
 
-use commands::Spec;
+use engine::Spec;
 
 use crate::session::handlers::all;
 
@@ -15,7 +15,7 @@ const UPDATE: &str = "DOCS_UPDATE";
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/compatibility.md");
 
 fn specs() -> Vec<&'static Spec> {
-    let data = commands::COMMANDS.iter().map(|command| &command.spec);
+    let data = engine::COMMANDS.iter().map(|command| &command.spec);
     data.chain(all().map(|command| &command.spec)).collect()
 }
 

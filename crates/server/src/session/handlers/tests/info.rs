@@ -1,4 +1,4 @@
-use super::{Node, RUN_ID, check, say};
+use super::{Node, RUN_ID, check, run};
 
 #[test]
 fn sections_are_chosen_by_name() {
@@ -14,19 +14,19 @@ fn sections_are_chosen_by_name() {
         ),
     ]);
     assert!(
-        say("HELLO 3\nINFO cluster").ends_with("=34\r\ntxt:# Cluster\r\ncluster_enabled:0\r\n\r\n")
+        run("HELLO 3\nINFO cluster").ends_with("=34\r\ntxt:# Cluster\r\ncluster_enabled:0\r\n\r\n")
     );
 }
 
-/// The heads of the sections that a call gives.
+/// The section headings in the reply to `line`.
 fn titles(line: &str) -> Vec<String> {
-    let info = say(line);
+    let info = run(line);
     let titles = info.lines().filter_map(|line| line.strip_prefix("# "));
     titles.map(Into::into).collect()
 }
 
 #[test]
-fn what_grows_with_the_commands_is_told_when_asked_for() {
+fn per_command_sections_appear_only_on_request() {
     let all = [
         "Server",
         "Clients",
@@ -64,9 +64,9 @@ fn what_grows_with_the_commands_is_told_when_asked_for() {
 #[test]
 fn fields_are_lines_under_the_names_of_redis() {
     for line in ["INFO", "INFO all"] {
-        let info = say(line);
+        let info = run(line);
         for field in [
-            "redis_version:7.2.5",
+            "redis_version:8.8.0",
             "server_name:piccolo",
             "redis_mode:standalone",
             &format!("run_id:{RUN_ID}"),
@@ -91,7 +91,7 @@ fn fields_are_lines_under_the_names_of_redis() {
 }
 
 #[test]
-fn piccolo_tells_of_the_node_and_its_peers() {
+fn the_piccolo_section_reports_the_node_and_its_peers() {
     let expected = "# Piccolo\r\npiccolo_version:1.2.3\r\nnode_id:00000000abc00000\r\nnode_name:a\r\n\
                     peer_address:127.0.0.1:19919\r\nredis_address:127.0.0.1:6379\r\n\
                     http_address:127.0.0.1:8379\r\n\
@@ -99,11 +99,11 @@ fn piccolo_tells_of_the_node_and_its_peers() {
                     shards_led:0\r\nfsync:everysec\r\n\
                     peer0:name=b,address=127.0.0.1:19920,state=connected,rtt_us=120\r\n\
                     peer1:name=c_d  role:slave,address=127.0.0.1:19920,state=connected,rtt_us=-1\r\n";
-    let reply = say("INFO piccolo");
+    let reply = run("INFO piccolo");
     assert_eq!(reply, format!("${}\r\n{expected}\r\n", expected.len()));
 }
 
-/// The lines of a reply that begin with that.
+/// The lines of a reply that begin with `start`.
 fn lines<'r>(reply: &'r str, start: &str) -> Vec<&'r str> {
     reply
         .lines()
@@ -112,11 +112,11 @@ fn lines<'r>(reply: &'r str, start: &str) -> Vec<&'r str> {
 }
 
 #[test]
-fn calls_are_counted_by_what_became_of_them() {
+fn calls_are_counted_by_outcome() {
     let node = Node::new(None);
-    let mut talk = node.connect();
-    talk.say("PING\nPING\nPING a b\nCLIENT ID\nCLIENT ID 1\nCLIENT NO\nGET\nFOO\nAUTH x");
-    let info = talk.say("INFO stats commandstats errorstats");
+    let mut connection = node.connect();
+    connection.run("PING\nPING\nPING a b\nCLIENT ID\nCLIENT ID 1\nCLIENT NO\nGET\nFOO\nAUTH x");
+    let info = connection.run("INFO stats commandstats errorstats");
     assert_eq!(
         lines(&info, "total_commands"),
         ["total_commands_processed:5"]
@@ -147,10 +147,11 @@ fn calls_are_counted_by_what_became_of_them() {
 #[test]
 fn a_transaction_counts_with_what_it_runs() {
     let node = Node::new(None);
-    let mut talk = node.connect();
-    talk.say("MULTI\nPING\nCLIENT ID\nSELECT 99\nEXEC\nMULTI\nFOO\nEXEC\nMULTI\nPING\nDISCARD");
-    let info = talk.say("INFO commandstats errorstats");
-    for (command, figures) in [
+    let mut connection = node.connect();
+    connection
+        .run("MULTI\nPING\nCLIENT ID\nSELECT 99\nEXEC\nMULTI\nFOO\nEXEC\nMULTI\nPING\nDISCARD");
+    let info = connection.run("INFO commandstats errorstats");
+    for (command, metrics) in [
         ("multi", "calls=3,rejected_calls=0,failed_calls=0"),
         ("exec", "calls=2,rejected_calls=0,failed_calls=1"),
         ("ping", "calls=1,rejected_calls=0,failed_calls=0"),
@@ -158,7 +159,7 @@ fn a_transaction_counts_with_what_it_runs() {
         ("select", "calls=1,rejected_calls=0,failed_calls=1"),
     ] {
         let found = lines(&info, &format!("cmdstat_{command}:"));
-        let (calls, rest) = figures.split_once(',').unwrap();
+        let (calls, rest) = metrics.split_once(',').unwrap();
         assert_eq!(found.len(), 1, "{command} in {info}");
         assert!(
             found[0].contains(&format!(":{calls},")) && found[0].ends_with(rest),
@@ -173,15 +174,15 @@ fn a_transaction_counts_with_what_it_runs() {
 }
 
 #[test]
-fn latencies_are_told_until_the_figures_are_reset() {
+fn latencies_are_reported_until_resetstat() {
     let node = Node::new(None);
-    let mut talk = node.connect();
+    let mut connection = node.connect();
     let mut told = |lines_before: &str| {
-        let info = talk.say(&format!("{lines_before}\nINFO latencystats"));
+        let info = connection.run(&format!("{lines_before}\nINFO latencystats"));
         let found = lines(&info, "latency_percentiles_usec_ping:");
         let shown = found.first().map(|line| {
-            let figures = line.split_once(':').unwrap().1.split(',');
-            let names = figures.map(|figure| figure.split_once('=').unwrap().0);
+            let metrics = line.split_once(':').unwrap().1.split(',');
+            let names = metrics.map(|figure| figure.split_once('=').unwrap().0);
             names.collect::<Vec<_>>().join(" ")
         });
         shown.unwrap_or_default()

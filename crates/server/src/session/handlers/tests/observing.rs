@@ -1,9 +1,9 @@
-//! What operators see of calls: SLOWLOG, LATENCY, MONITOR, MEMORY.
+//! Tests of SLOWLOG, LATENCY, MONITOR and MEMORY.
 
 use super::data::DataNode;
-use super::{Node, check, say};
+use super::{Node, check, run};
 
-/// The words of a reply, without what says how many there are and how long they are.
+/// The words of a reply, without RESP's length headers.
 fn words(reply: &str) -> String {
     let lines = reply.split("\r\n");
     let words = lines.filter(|line| !line.starts_with(['*', '$', '%']) && !line.is_empty());
@@ -21,10 +21,10 @@ fn slow_calls(node: &Node) -> Vec<String> {
 #[test]
 fn slow_calls_are_kept_whichever_way_they_went() {
     let node = DataNode::of_shards(1);
-    let mut talk = node.node.connect();
-    node.say(&mut talk, "CONFIG SET slowlog-log-slower-than 0");
-    node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    node.run(&mut connection, "CONFIG SET slowlog-log-slower-than 0");
+    node.run(
+        &mut connection,
         "PING\nGET a\nSET a 1\nGET a\nFOO\nGET\nCLIENT GETNAME\nAUTH me secret\nMEMORY USAGE a",
     );
     let expected = [
@@ -42,8 +42,8 @@ fn slow_calls_are_kept_whichever_way_they_went() {
     let mut sorted = expected;
     sorted.sort_unstable();
     assert_eq!(calls, sorted);
-    node.say(
-        &mut talk,
+    node.run(
+        &mut connection,
         "SLOWLOG RESET\nCONFIG SET slowlog-log-slower-than -1\nPING",
     );
     assert_eq!(
@@ -56,13 +56,13 @@ fn slow_calls_are_kept_whichever_way_they_went() {
 #[test]
 fn a_slow_transaction_is_kept_as_a_whole() {
     let node = DataNode::of_shards(1);
-    let mut talk = node.node.connect();
-    node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    node.run(
+        &mut connection,
         "CONFIG SET slowlog-log-slower-than 0\nSLOWLOG RESET",
     );
-    node.say(&mut talk, "MULTI\nSET a 1");
-    node.say(&mut talk, "EXEC");
+    node.run(&mut connection, "MULTI\nSET a 1");
+    node.run(&mut connection, "EXEC");
     assert_eq!(
         slow_calls(&node.node).last().map(String::as_str),
         Some("EXEC")
@@ -70,15 +70,15 @@ fn a_slow_transaction_is_kept_as_a_whole() {
 }
 
 #[test]
-fn the_slow_log_is_told_and_limited() {
+fn the_slow_log_is_reported_and_limited() {
     let node = DataNode::of_shards(1);
-    let mut talk = node.node.connect();
-    node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    node.run(
+        &mut connection,
         "CLIENT SETNAME me\nCONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3",
     );
-    node.say(&mut talk, "PING 1\nPING 2\nPING 3\nPING 4");
-    let newest = words(&node.say(&mut talk, "SLOWLOG GET 1"));
+    node.run(&mut connection, "PING 1\nPING 2\nPING 3\nPING 4");
+    let newest = words(&node.run(&mut connection, "SLOWLOG GET 1"));
     assert!(newest.ends_with("PING 4 127.0.0.1:50000 me"), "{newest}");
     for (line, reply) in [
         ("SLOWLOG LEN", ":3\r\n"),
@@ -92,35 +92,35 @@ fn the_slow_log_is_told_and_limited() {
             "-ERR count should be greater than or equal to -1\r\n",
         ),
     ] {
-        assert_eq!(node.say(&mut talk, line), reply, "{line}");
+        assert_eq!(node.run(&mut connection, line), reply, "{line}");
     }
 }
 
 #[test]
-fn what_takes_long_is_an_event() {
+fn a_slow_call_is_a_latency_event() {
     let node = DataNode::of_shards(1);
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     assert!(
-        node.say(&mut talk, "LATENCY DOCTOR")
+        node.run(&mut connection, "LATENCY DOCTOR")
             .contains("Latency monitoring is off")
     );
-    node.say(
-        &mut talk,
+    node.run(
+        &mut connection,
         "CONFIG SET latency-monitor-threshold 5\nDEBUG SLEEP 0.01",
     );
-    let latest = node.say(&mut talk, "LATENCY LATEST");
+    let latest = node.run(&mut connection, "LATENCY LATEST");
     assert!(
         latest.starts_with("*1\r\n*4\r\n$7\r\ncommand\r\n:"),
         "{latest}"
     );
-    let history = node.say(&mut talk, "LATENCY HISTORY command");
+    let history = node.run(&mut connection, "LATENCY HISTORY command");
     assert!(history.starts_with("*1\r\n*2\r\n:"), "{history}");
     assert!(
-        node.say(&mut talk, "LATENCY GRAPH command")
+        node.run(&mut connection, "LATENCY GRAPH command")
             .contains("\n#\n")
     );
     assert!(
-        node.say(&mut talk, "LATENCY DOCTOR")
+        node.run(&mut connection, "LATENCY DOCTOR")
             .contains("command: 1 times")
     );
     for (line, reply) in [
@@ -137,17 +137,17 @@ fn what_takes_long_is_an_event() {
             "-ERR the time to sleep must be between 0 and 3600 seconds\r\n",
         ),
     ] {
-        assert_eq!(node.say(&mut talk, line), reply, "{line}");
+        assert_eq!(node.run(&mut connection, line), reply, "{line}");
     }
 }
 
 #[test]
 fn histograms_are_of_the_commands_that_are_named() {
     let node = Node::new(None);
-    let mut talk = node.connect();
-    talk.say("CONFIG RESETSTAT\nPING\nPING\nCLIENT ID\nCLIENT GETNAME");
+    let mut connection = node.connect();
+    connection.run("CONFIG RESETSTAT\nPING\nPING\nCLIENT ID\nCLIENT GETNAME");
     let mut names = |line: &str| -> Vec<String> {
-        let reply = talk.say(line);
+        let reply = connection.run(line);
         let words = reply
             .split("\r\n")
             .filter(|word| word.starts_with(|first: char| first.is_ascii_lowercase()));
@@ -163,7 +163,8 @@ fn histograms_are_of_the_commands_that_are_named() {
     assert_eq!(names("LATENCY HISTOGRAM foo"), [""; 0]);
     assert!(names("LATENCY HISTOGRAM").len() >= 5);
     assert!(
-        talk.say("LATENCY HISTOGRAM ping")
+        connection
+            .run("LATENCY HISTOGRAM ping")
             .starts_with("*2\r\n$4\r\nping\r\n*4\r\n$5\r\ncalls\r\n:2\r\n")
     );
 }
@@ -171,10 +172,10 @@ fn histograms_are_of_the_commands_that_are_named() {
 #[test]
 fn a_monitor_sees_the_calls_of_all_clients_but_no_secret() {
     let node = DataNode::of_shards(1);
-    let (mut seer, mut talk) = (node.node.connect(), node.node.connect());
-    assert_eq!(node.say(&mut seer, "MONITOR"), "+OK\r\n");
+    let (mut seer, mut connection) = (node.node.connect(), node.node.connect());
+    assert_eq!(node.run(&mut seer, "MONITOR"), "+OK\r\n");
     let mut seen = |lines: &str| -> Vec<String> {
-        node.say(&mut talk, lines);
+        node.run(&mut connection, lines);
         let mut bytes = Vec::new();
         seer.client.take_pushes(&mut bytes);
         let text = String::from_utf8(bytes).unwrap();
@@ -192,32 +193,35 @@ fn a_monitor_sees_the_calls_of_all_clients_but_no_secret() {
             r#""AUTH" "(redacted)""#,
         ]
     );
-    node.say(&mut seer, "RESET");
+    node.run(&mut seer, "RESET");
     assert!(!node.node.server.shared().monitors.any());
 }
 
 #[test]
-fn memory_is_told_of_keys_and_of_the_node() {
+fn memory_is_reported_for_keys_and_the_node() {
     let node = DataNode::of_shards(4);
-    let mut talk = node.node.connect();
-    node.say(&mut talk, "SET a 1");
-    let usage = node.say(&mut talk, "MEMORY USAGE a");
+    let mut connection = node.node.connect();
+    node.run(&mut connection, "SET a 1");
+    let usage = node.run(&mut connection, "MEMORY USAGE a");
     let bytes: usize = usage.trim().trim_start_matches(':').parse().unwrap();
     assert!((2..100).contains(&bytes), "{usage}");
-    let queued = node.say(&mut talk, "MULTI\nMEMORY USAGE a\nMEMORY USAGE {a}b\nEXEC");
+    let queued = node.run(
+        &mut connection,
+        "MULTI\nMEMORY USAGE a\nMEMORY USAGE {a}b\nEXEC",
+    );
     assert!(
         queued.ends_with(&format!("+QUEUED\r\n*2\r\n{usage}$-1\r\n")),
         "{queued}"
     );
-    assert_eq!(node.say(&mut talk, "MEMORY USAGE b"), "$-1\r\n");
+    assert_eq!(node.run(&mut connection, "MEMORY USAGE b"), "$-1\r\n");
     assert_eq!(
-        node.say(&mut talk, "MEMORY USAGE a SAMPLES"),
+        node.run(&mut connection, "MEMORY USAGE a SAMPLES"),
         "-ERR syntax error\r\n"
     );
-    assert!(words(&node.say(&mut talk, "MEMORY STATS")).contains("keys.count :1 "));
+    assert!(words(&node.run(&mut connection, "MEMORY STATS")).contains("keys.count :1 "));
     check(&[(
         "MEMORY USAGE",
         "-ERR wrong number of arguments for 'memory|usage' command\r\n",
     )]);
-    assert!(say("MEMORY DOCTOR").contains("No memory problems"));
+    assert!(run("MEMORY DOCTOR").contains("No memory problems"));
 }

@@ -1,6 +1,6 @@
-//! Commands that tell a Redis what to do as a process.
+//! Tests of the commands that operate the server process.
 
-use super::{Node, check, say};
+use super::{check, run};
 
 #[test]
 fn a_node_without_data_answers_but_cannot_save() {
@@ -12,7 +12,6 @@ fn a_node_without_data_answers_but_cannot_save() {
         ("LASTSAVE", ":0\r\n"),
         ("ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n"),
         ("REPLICAOF no ONE", "+OK\r\n"),
-        ("MODULE LIST", "*0\r\n"),
         ("SHUTDOWN ABORT", "-ERR No shutdown in progress.\r\n"),
         ("SHUTDOWN SAVE NOSAVE", "-ERR syntax error\r\n"),
         ("SHUTDOWN now foo", "-ERR syntax error\r\n"),
@@ -33,7 +32,7 @@ fn a_node_without_data_answers_but_cannot_save() {
 }
 
 #[test]
-fn what_it_cannot_do_is_refused_with_the_reason() {
+fn unsupported_commands_are_refused_with_the_reason() {
     for (line, reason) in [
         ("REPLICAOF localhost 6379", "piccolo import"),
         ("SLAVEOF localhost 6379", "piccolo import"),
@@ -43,7 +42,7 @@ fn what_it_cannot_do_is_refused_with_the_reason() {
         ("DEBUG SEGFAULT", "DEBUG SEGFAULT is not supported"),
         ("DEBUG PROTOCOL foo", "Wrong protocol type name"),
     ] {
-        let reply = say(line);
+        let reply = run(line);
         assert!(
             reply.starts_with("-ERR ") && reply.contains(reason),
             "{reply}"
@@ -52,9 +51,10 @@ fn what_it_cannot_do_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_pause_holds_up_all_or_those_who_write() {
-    let node = Node::new(None);
-    let mut talk = node.connect();
+fn a_pause_suspends_all_commands_or_only_writes() {
+    let data = super::data::DataNode::new();
+    let node = &data.node;
+    let mut connection = node.connect();
     for (line, reply) in [
         (
             "CLIENT PAUSE x",
@@ -73,10 +73,10 @@ fn a_pause_holds_up_all_or_those_who_write() {
         ("CLIENT PAUSE 100000\nPING", "+OK\r\n"),
         ("CLIENT UNPAUSE", ""),
     ] {
-        assert_eq!(talk.say(line), reply, "{line}");
+        assert_eq!(connection.run(line), reply, "{line}");
     }
     let shared = node.server.shared();
     let now = shared.now();
     shared.pause.change(now, |pauses| pauses.end(now));
-    assert_eq!(talk.say("PING"), "+PONG\r\n");
+    assert_eq!(connection.run("PING"), "+PONG\r\n");
 }

@@ -2,7 +2,7 @@ use super::check;
 use super::data::DataNode;
 
 #[test]
-fn malformed_wishes_are_refused_here() {
+fn malformed_admin_requests_are_refused_here() {
     let long = format!("PICCOLO NODE DRAIN {}", "x".repeat(1025));
     for (line, reply) in [
         ("PICCOLO NODE STOP a", "-ERR syntax error\r\n"),
@@ -31,9 +31,9 @@ fn malformed_wishes_are_refused_here() {
 }
 
 #[test]
-fn wishes_reach_the_owner_in_their_place() {
+fn admin_requests_are_executed_in_order() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     for (line, request) in [
         ("piccolo status", "Status"),
         ("PICCOLO NODE REMOVE a", "NodeRemove(\"a\")"),
@@ -49,12 +49,12 @@ fn wishes_reach_the_owner_in_their_place() {
             "ShardLead { shard: ShardId(7), node: \"a\" }",
         ),
     ] {
-        let replies = node.say(&mut talk, &format!("INCR a\n{line}\nINCR a"));
+        let replies = node.run(&mut connection, &format!("INCR a\n{line}\nINCR a"));
         let (_, replies) = replies.split_once("\r\n").unwrap();
-        let (asked, after) = replies.split_once("\r\n").unwrap();
-        assert_eq!(asked, format!("-ERR asked: {request}"));
+        let (deferred, after) = replies.split_once("\r\n").unwrap();
+        assert_eq!(deferred, format!("-ERR asked: {request}"));
         assert!(after.starts_with(':'), "{after}");
     }
     let silent = "CLIENT REPLY SKIP\nPICCOLO STATUS\nPING";
-    assert_eq!(node.say(&mut talk, silent), "+PONG\r\n");
+    assert_eq!(node.run(&mut connection, silent), "+PONG\r\n");
 }

@@ -1,31 +1,33 @@
-use super::{Node, check};
+use super::check;
+use super::data::DataNode;
 
-/// What waits for a client, which is taken.
-fn waiting(talk: &super::Talk) -> String {
+/// Takes the messages that are queued for a client.
+fn waiting(connection: &super::TestClient) -> String {
     let mut out = Vec::new();
-    talk.client.take_pushes(&mut out);
+    connection.client.take_pushes(&mut out);
     String::from_utf8(out).unwrap()
 }
 
 #[test]
-fn a_message_reaches_all_who_listen() {
-    let node = Node::new(None);
+fn a_message_reaches_all_subscribers() {
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut one, mut two, mut three) = (node.connect(), node.connect(), node.connect());
     assert_eq!(
-        one.say("SUBSCRIBE a b"),
+        one.run("SUBSCRIBE a b"),
         "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\nb\r\n:2\r\n"
     );
     assert_eq!(
-        one.say("PSUBSCRIBE a*"),
+        one.run("PSUBSCRIBE a*"),
         "*3\r\n$10\r\npsubscribe\r\n$2\r\na*\r\n:3\r\n"
     );
-    two.say("HELLO 3");
+    two.run("HELLO 3");
     assert_eq!(
-        two.say("SUBSCRIBE a"),
+        two.run("SUBSCRIBE a"),
         ">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n"
     );
     assert_eq!(
-        three.say("PUBLISH a hi\nPUBLISH c hi\nSPUBLISH a hi\nPING"),
+        three.run("PUBLISH a hi\nPUBLISH c hi\nSPUBLISH a hi\nPING"),
         ":3\r\n:0\r\n:0\r\n+PONG\r\n"
     );
     assert_eq!(
@@ -38,8 +40,8 @@ fn a_message_reaches_all_who_listen() {
         ">3\r\n$7\r\nmessage\r\n$1\r\na\r\n$2\r\nhi\r\n"
     );
     assert_eq!(waiting(&three), "");
-    two.say("SSUBSCRIBE a");
-    assert_eq!(three.say("SPUBLISH a hi"), ":1\r\n");
+    two.run("SSUBSCRIBE a");
+    assert_eq!(three.run("SPUBLISH a hi"), ":1\r\n");
     assert_eq!(
         waiting(&two),
         ">3\r\n$8\r\nsmessage\r\n$1\r\na\r\n$2\r\nhi\r\n"
@@ -48,20 +50,22 @@ fn a_message_reaches_all_who_listen() {
 
 #[test]
 fn a_pipeline_of_messages_arrives_as_if_they_were_published_one_by_one() {
-    let node = Node::new(None);
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut listener, mut publisher) = (node.connect(), node.connect());
-    listener.say("SUBSCRIBE a b\nPSUBSCRIBE b*\nSSUBSCRIBE a");
+    listener.run("SUBSCRIBE a b\nPSUBSCRIBE b*\nSSUBSCRIBE a");
     let lines = "PUBLISH a 1\nPUBLISH a 2\nSPUBLISH a 3\nPUBLISH b 4\nPUBLISH b 5\nPUBLISH c 6\nPUBLISH bb 7\nPUBLISH bb 8";
-    let replies: String = lines.lines().map(|line| publisher.say(line)).collect();
+    let replies: String = lines.lines().map(|line| publisher.run(line)).collect();
     let messages = waiting(&listener);
     assert_eq!(messages.matches("message").count(), 9);
-    assert_eq!(publisher.say(lines), replies);
+    assert_eq!(publisher.run(lines), replies);
     assert_eq!(waiting(&listener), messages);
 }
 
 #[test]
 fn a_subscription_is_confirmed_before_its_messages() {
-    let node = Node::new(None);
+    let data = DataNode::new();
+    let node = &data.node;
     let mut one = node.connect();
     let shared = std::sync::Arc::clone(node.server.shared());
     let (stop, stopped) = std::sync::mpsc::channel::<()>();
@@ -77,28 +81,29 @@ fn a_subscription_is_confirmed_before_its_messages() {
     });
     for _ in 0..3_000 {
         waiting(&one);
-        let said = one.say("SUBSCRIBE a");
+        let said = one.run("SUBSCRIBE a");
         assert!(said.starts_with("*3\r\n$9\r\nsubscribe"), "{said}");
-        one.say("UNSUBSCRIBE a");
+        one.run("UNSUBSCRIBE a");
     }
     drop(stop);
     publisher.join().unwrap();
 }
 
 #[test]
-fn what_ends_is_confirmed_after_its_messages() {
-    let node = Node::new(None);
+fn an_unsubscribe_is_confirmed_after_its_messages() {
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut one, mut other) = (node.connect(), node.connect());
-    one.say("SUBSCRIBE a b");
-    other.say("PUBLISH b last");
+    one.run("SUBSCRIBE a b");
+    other.run("PUBLISH b last");
     assert_eq!(
-        one.say("UNSUBSCRIBE b none"),
+        one.run("UNSUBSCRIBE b none"),
         "*3\r\n$7\r\nmessage\r\n$1\r\nb\r\n$4\r\nlast\r\n\
          *3\r\n$11\r\nunsubscribe\r\n$1\r\nb\r\n:1\r\n*3\r\n$11\r\nunsubscribe\r\n$4\r\nnone\r\n:1\r\n"
     );
-    assert_eq!(other.say("PUBLISH b more\nPUBLISH a more"), ":0\r\n:1\r\n");
+    assert_eq!(other.run("PUBLISH b more\nPUBLISH a more"), ":0\r\n:1\r\n");
     assert_eq!(
-        one.say("UNSUBSCRIBE\nUNSUBSCRIBE\nPUNSUBSCRIBE"),
+        one.run("UNSUBSCRIBE\nUNSUBSCRIBE\nPUNSUBSCRIBE"),
         "*3\r\n$7\r\nmessage\r\n$1\r\na\r\n$4\r\nmore\r\n\
          *3\r\n$11\r\nunsubscribe\r\n$1\r\na\r\n:0\r\n*3\r\n$11\r\nunsubscribe\r\n$-1\r\n:0\r\n\
          *3\r\n$12\r\npunsubscribe\r\n$-1\r\n:0\r\n"
@@ -106,63 +111,66 @@ fn what_ends_is_confirmed_after_its_messages() {
 }
 
 #[test]
-fn who_listens_in_resp2_does_nothing_else() {
-    let node = Node::new(None);
+fn a_resp2_subscriber_cannot_run_other_commands() {
+    let data = DataNode::new();
+    let node = &data.node;
     let mut one = node.connect();
-    one.say("SUBSCRIBE a");
+    one.run("SUBSCRIBE a");
     assert_eq!(
-        one.say("GET a"),
+        one.run("GET a"),
         "-ERR Can't execute 'get': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
          allowed in this context\r\n"
     );
     assert_eq!(
-        one.say("PUBLISH a b").split_once(':').unwrap().0,
+        one.run("PUBLISH a b").split_once(':').unwrap().0,
         "-ERR Can't execute 'publish'"
     );
-    assert_eq!(one.say("PING"), "*2\r\n$4\r\npong\r\n$0\r\n\r\n");
-    assert_eq!(one.say("PING hi"), "*2\r\n$4\r\npong\r\n$2\r\nhi\r\n");
+    assert_eq!(one.run("PING"), "*2\r\n$4\r\npong\r\n$0\r\n\r\n");
+    assert_eq!(one.run("PING hi"), "*2\r\n$4\r\npong\r\n$2\r\nhi\r\n");
     assert_eq!(
-        one.say("RESET\nPING\nECHO hi"),
+        one.run("RESET\nPING\nECHO hi"),
         "+RESET\r\n+PONG\r\n$2\r\nhi\r\n"
     );
-    one.say("HELLO 3");
-    one.say("SUBSCRIBE a");
-    assert_eq!(one.say("ECHO hi\nPUBLISH a x"), "$2\r\nhi\r\n:1\r\n");
+    one.run("HELLO 3");
+    one.run("SUBSCRIBE a");
+    assert_eq!(one.run("ECHO hi\nPUBLISH a x"), "$2\r\nhi\r\n:1\r\n");
 }
 
 #[test]
-fn what_is_listened_to_is_told() {
-    let node = Node::new(None);
+fn pubsub_reports_subscriptions() {
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut one, mut two, mut other) = (node.connect(), node.connect(), node.connect());
-    one.say("SUBSCRIBE ab b\nPSUBSCRIBE x* y*");
-    two.say("SUBSCRIBE b\nPSUBSCRIBE x*\nSSUBSCRIBE s");
+    one.run("SUBSCRIBE ab b\nPSUBSCRIBE x* y*");
+    two.run("SUBSCRIBE b\nPSUBSCRIBE x*\nSSUBSCRIBE s");
     assert_eq!(
-        other.say("PUBSUB CHANNELS"),
+        other.run("PUBSUB CHANNELS"),
         "*2\r\n$2\r\nab\r\n$1\r\nb\r\n"
     );
-    assert_eq!(other.say("PUBSUB CHANNELS a*"), "*1\r\n$2\r\nab\r\n");
+    assert_eq!(other.run("PUBSUB CHANNELS a*"), "*1\r\n$2\r\nab\r\n");
     assert_eq!(
-        other.say("PUBSUB NUMSUB b none"),
+        other.run("PUBSUB NUMSUB b none"),
         "*4\r\n$1\r\nb\r\n:2\r\n$4\r\nnone\r\n:0\r\n"
     );
-    assert_eq!(other.say("PUBSUB NUMPAT"), ":2\r\n");
-    assert_eq!(other.say("PUBSUB SHARDCHANNELS"), "*1\r\n$1\r\ns\r\n");
-    assert_eq!(other.say("PUBSUB SHARDNUMSUB s"), "*2\r\n$1\r\ns\r\n:1\r\n");
-    let list = other.say("CLIENT LIST TYPE pubsub");
+    assert_eq!(other.run("PUBSUB NUMPAT"), ":2\r\n");
+    assert_eq!(other.run("PUBSUB SHARDCHANNELS"), "*1\r\n$1\r\ns\r\n");
+    assert_eq!(other.run("PUBSUB SHARDNUMSUB s"), "*2\r\n$1\r\ns\r\n:1\r\n");
+    let list = other.run("CLIENT LIST TYPE pubsub");
     assert!(list.contains("flags=P db=0 sub=2 psub=2 ssub=0"), "{list}");
     assert!(list.contains("flags=P db=0 sub=1 psub=1 ssub=1"), "{list}");
     drop((one, two));
-    assert_eq!(other.say("PUBSUB CHANNELS\nPUBSUB NUMPAT"), "*0\r\n:0\r\n");
+    assert_eq!(other.run("PUBSUB CHANNELS\nPUBSUB NUMPAT"), "*0\r\n:0\r\n");
 }
 
 #[test]
-fn a_subscriber_that_is_too_slow_is_hung_up_on() {
-    let node = Node::new(None);
+fn a_slow_subscriber_is_disconnected() {
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut one, mut other) = (node.connect(), node.connect());
-    one.say("SUBSCRIBE a");
+    one.run("SUBSCRIBE a");
     let message = format!("PUBLISH a {}", "x".repeat(1000));
     for _ in 0..100 {
-        assert_eq!(other.say(&message), ":1\r\n");
+        assert_eq!(other.run(&message), ":1\r\n");
     }
     assert!(waiting(&one).len() <= 1 << 16);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -189,23 +197,32 @@ fn calls_that_are_wrong_are_refused() {
             "PUBSUB NUMPAT a",
             "-ERR wrong number of arguments for 'pubsub|numpat' command\r\n",
         ),
-        ("CLIENT REPLY SKIP\nPUBLISH a b\nPUBLISH a b", ":0\r\n"),
     ]);
+    let data = DataNode::new();
+    let replies = data
+        .node
+        .connect()
+        .run("CLIENT REPLY SKIP\nPUBLISH a b\nPUBLISH a b");
+    assert_eq!(replies, ":0\r\n");
 }
 
 #[test]
 fn a_transaction_may_publish_and_does_not_listen() {
-    let node = Node::new(None);
+    let data = DataNode::new();
+    let node = &data.node;
     let (mut one, mut other) = (node.connect(), node.connect());
-    one.say("SUBSCRIBE a");
+    one.run("SUBSCRIBE a");
     assert_eq!(
-        other.say("MULTI\nPING\nPUBLISH a x\nPUBLISH b x\nPUBLISH a y\nEXEC"),
+        data.run(
+            &mut other,
+            "MULTI\nPING\nPUBLISH a x\nPUBLISH b x\nPUBLISH a y\nEXEC"
+        ),
         "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*4\r\n+PONG\r\n:1\r\n:0\r\n:1\r\n"
     );
     assert_eq!(waiting(&one).matches("message").count(), 2);
     assert_eq!(
         other
-            .say("MULTI\nSUBSCRIBE a b\nPUBSUB NUMPAT\nEXEC")
+            .run("MULTI\nSUBSCRIBE a b\nPUBSUB NUMPAT\nEXEC")
             .replace("\r\n", " "),
         "+OK +QUEUED +QUEUED *2 *3 $9 subscribe $1 a :1 :0 *3 $9 subscribe $1 b :2 "
     );
@@ -213,13 +230,13 @@ fn a_transaction_may_publish_and_does_not_listen() {
 
 #[test]
 fn subscriptions_count_towards_maxmemory() {
-    let node = super::data::DataNode::new();
+    let node = DataNode::new();
     let (mut first, mut second) = (node.node.connect(), node.node.connect());
-    node.say(&mut first, "CONFIG SET maxmemory 1mb");
-    let subscribe = |talk: &mut _| {
+    node.run(&mut first, "CONFIG SET maxmemory 1mb");
+    let subscribe = |connection: &mut _| {
         format!(
             "{:?}",
-            node.call(talk, &["SUBSCRIBE", &"a".repeat(300_000)])
+            node.call(connection, &["SUBSCRIBE", &"a".repeat(300_000)])
         )
     };
     assert!(!subscribe(&mut first).contains("OOM"));
@@ -230,16 +247,14 @@ fn subscriptions_count_towards_maxmemory() {
 
 #[test]
 fn replacing_a_value_is_published() {
-    let node = super::data::DataNode::new();
+    let node = DataNode::new();
     let (mut listener, mut writer) = (node.node.connect(), node.node.connect());
-    let refusal = node.say(&mut writer, "CONFIG SET notify-keyspace-events Kg$oc");
-    assert!(refusal.contains("uses format 1"), "{refusal}");
     let (shared, wanted) = (
         node.node.server.shared(),
         crate::settings::events::Wanted::parse(b"Kg$oc"),
     );
     shared.key_events.set_wanted(wanted.unwrap());
-    node.say(&mut listener, "SUBSCRIBE __keyspace@0__:k");
+    node.run(&mut listener, "SUBSCRIBE __keyspace@0__:k");
     for (lines, expected) in [
         ("SET k 1\nINCR k\nAPPEND k 1", "set incrby append"),
         ("SET k 2", "overwritten set"),
@@ -252,7 +267,7 @@ fn replacing_a_value_is_published() {
         ),
         ("SUNIONSTORE k none", "del"),
     ] {
-        node.say(&mut writer, lines);
+        node.run(&mut writer, lines);
         let messages = waiting(&listener);
         let events: Vec<&str> = messages.lines().skip(6).step_by(7).collect();
         assert_eq!(events.join(" "), expected, "{lines}");

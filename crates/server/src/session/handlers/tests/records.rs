@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use commands::{Categories, Spec};
+use engine::{Categories, Spec};
 
 use super::super::all;
 
@@ -58,7 +58,7 @@ fn every_record_is_complete() {
 #[test]
 fn no_name_stands_for_two_commands() {
     let mut names = BTreeSet::new();
-    let of_data = commands::COMMANDS.iter().map(|command| &command.spec);
+    let of_data = engine::COMMANDS.iter().map(|command| &command.spec);
     for spec in of_data.chain(all().map(|command| &command.spec)) {
         assert!(names.insert(spec.name), "{}", spec.name);
         for subcommand in spec.subcommands {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use commands::Categories;
-use commands::permission::Denied;
 use coordinator::acl::{User, Users, setting_of};
+use engine::Categories;
+use engine::permission::Denied;
 use keyspace::Settings;
 
 use crate::session::handlers::CATALOG;
@@ -54,7 +54,7 @@ fn each_category_describes_itself() {
 }
 
 #[test]
-fn what_is_unknown_is_refused() {
+fn unknown_names_are_refused() {
     let unknown = "Unknown command or category name in ACL";
     for (rules, error) in [
         ("+foo", unknown),
@@ -145,7 +145,7 @@ fn refusals_are_those_of_redis_and_change_nothing() {
 }
 
 #[test]
-fn passwords_open_what_is_on() {
+fn passwords_authenticate_only_enabled_users() {
     let accepts =
         |rules: &str, password: &str| made_by(rules).unwrap().accepts(password.as_bytes());
     assert!(accepts("on >a >b", "a") && accepts("on >a >b", "b"));
@@ -210,7 +210,7 @@ fn a_call_needs_one_selector_that_allows_all_of_it() {
 }
 
 #[test]
-fn users_are_what_the_settings_say() {
+fn users_follow_the_settings() {
     let users = Users::new(&CATALOG);
     assert!(users.default_user().is_open() && users.default_user().is_unrestricted());
     let hash = "#34344e4d60c2b6d639b7bd22e18f2b0b91bc34bf0ac5f9952744435093cfb4e6";

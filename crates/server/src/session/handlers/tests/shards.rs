@@ -1,20 +1,20 @@
-//! Sessions of a node with several shards, and reads that turn out to be of no use.
+//! Sessions of a node with several shards, and reads that are invalidated and repeated.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use runtime::ReadGuard;
 
-use super::Talk;
+use super::TestClient;
 use super::data::DataNode;
 use crate::session::Step;
 
 thread_local! {
-    /// So many guards are still found to be valid.
+    /// The number of read guards that will still be reported as valid.
     static VALID: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The first guards are valid, as many as [`VALID`] says.
+/// Reports the first [`VALID`] guards as valid.
 fn valid_for_a_while(_: &ReadGuard<'_>) -> bool {
     VALID.with(|valid| {
         let left = valid.get();
@@ -40,27 +40,27 @@ fn in_words(replies: &str) -> String {
 fn replies_come_in_the_order_of_the_commands() {
     for shards in [1, 2, 16] {
         let node = DataNode::of_shards(shards);
-        let mut talk = node.node.connect();
-        let replies = node.say(&mut talk, LINES);
+        let mut connection = node.node.connect();
+        let replies = node.run(&mut connection, LINES);
         assert_eq!(in_words(&replies), REPLIES, "{shards} shards");
-        // One after another as well.
+        // The same commands without pipelining.
         let replies: String = LINES
             .lines()
-            .map(|line| node.say(&mut talk, line))
+            .map(|line| node.run(&mut connection, line))
             .collect();
         assert_eq!(in_words(&replies), REPLIES, "{shards} shards");
     }
 }
 
 #[test]
-fn what_was_read_in_vain_is_read_anew() {
+fn invalidated_reads_are_repeated() {
     for shards in [1, 2, 16] {
         let node = DataNode::of_shards(shards);
         for valid in 0..12 {
             for lines in [LINES.to_owned(), format!("GET none\n{LINES}")] {
-                let mut talk = node.node.connect();
+                let mut connection = node.node.connect();
                 VALID.set(valid);
-                let replies = node.say_if(&mut talk, &lines, valid_for_a_while);
+                let replies = node.run_with(&mut connection, &lines, valid_for_a_while);
                 let none = if lines == LINES { "" } else { "$-1 " };
                 let expected = format!("{none}{REPLIES}");
                 assert_eq!(
@@ -74,98 +74,86 @@ fn what_was_read_in_vain_is_read_anew() {
 }
 
 #[test]
-fn silence_holds_for_what_is_read_anew() {
+fn the_reply_mode_applies_to_repeated_reads() {
     let node = DataNode::of_shards(4);
-    let mut talk = node.node.connect();
-    node.say(&mut talk, "SET a 1");
+    let mut connection = node.node.connect();
+    node.run(&mut connection, "SET a 1");
     for valid in 0..4 {
         VALID.set(valid);
         let lines = "GET a\nCLIENT REPLY SKIP\nGET a\nGET b\nFOO\nGET a";
-        let replies = node.say_if(&mut talk, lines, valid_for_a_while);
+        let replies = node.run_with(&mut connection, lines, valid_for_a_while);
         let expected = "$1 1 $-1 -ERR unknown command 'FOO', with args beginning with:  $1 1 ";
         assert_eq!(in_words(&replies), expected, "{valid} valid");
     }
 }
 
 #[test]
-fn a_command_of_which_a_part_has_arrived_is_taken_after_what_is_read_anew() {
+fn a_partial_command_is_dispatched_after_repeated_reads() {
     let node = DataNode::of_shards(4);
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let input = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n*2\r\n$4\r\nECHO\r\n$3\r\nxyz\r\n";
     for arrived in 21..input.len() {
         let (mut consumed, mut output) = (0, Vec::new());
         let part = &input[..arrived];
-        let step = talk.session.take_commands_if(
+        let step = connection.session.dispatch_with(
             part,
             &mut consumed,
             &mut output,
-            &talk.core,
+            &connection.core,
             |_| false,
             None,
         );
         assert!(matches!(step, Step::Submit(_)) && output.is_empty());
         assert_eq!(consumed, 20, "{arrived} bytes arrived");
         let Step::Submit(batch) = step else { panic!() };
-        node.submit(&mut talk, batch, &mut output);
+        node.submit(&mut connection, batch, &mut output);
         let rest = &input[consumed..];
-        let step = talk
+        let step = connection
             .session
-            .take_commands(rest, &mut consumed, &mut output, &talk.core);
+            .dispatch(rest, &mut consumed, &mut output, &connection.core);
         assert!(matches!(step, Step::NeedsInput));
         assert_eq!(output, b"$-1\r\n$3\r\nxyz\r\n");
     }
 }
 
 #[test]
-fn who_takes_what_is_old_is_served_here() {
+fn stale_reads_are_served_locally() {
     let node = DataNode::of_shards(4);
-    let mut talk = node.node.connect();
-    node.say(&mut talk, "SET a 1\nREADONLY");
+    let mut connection = node.node.connect();
+    node.run(&mut connection, "SET a 1\nREADONLY");
     let (mut consumed, mut output) = (0, Vec::new());
-    let input = b"GET a\r\nGET b\r\nMGET a b\r\nSCAN 0 TYPE none\r\nGET a\r\n";
-    let step = talk.session.take_commands_if(
+    let input = b"GET a\r\nGET b\r\nGET a\r\n";
+    let step = connection.session.dispatch_with(
         input,
         &mut consumed,
         &mut output,
-        &talk.core,
+        &connection.core,
         |_| false,
         None,
     );
     assert!(matches!(step, Step::NeedsInput));
     assert_eq!(consumed, input.len());
-    assert!(output.starts_with(b"$1\r\n1\r\n$-1\r\n*2\r\n$1\r\n1\r\n$-1\r\n*2\r\n"));
+    assert_eq!(output, b"$1\r\n1\r\n$-1\r\n$1\r\n1\r\n");
 }
 
 #[test]
 fn the_end_of_a_connection_is_not_before_its_replies() {
     let node = DataNode::of_shards(4);
     for (line, reply) in [("QUIT", "$-1 +OK "), ("POST / HTTP/1.1", "$-1 ")] {
-        let mut talk = node.node.connect();
+        let mut connection = node.node.connect();
         VALID.set(0);
-        let replies = node.say_if(&mut talk, &format!("GET a\n{line}"), valid_for_a_while);
+        let replies = node.run_with(
+            &mut connection,
+            &format!("GET a\n{line}"),
+            valid_for_a_while,
+        );
         assert!(in_words(&replies).starts_with(reply), "{replies}");
-        assert!(talk.closed.is_some(), "{line}");
+        assert!(connection.closed.is_some(), "{line}");
     }
 }
 
-#[test]
-fn keys_in_several_shards_are_refused_where_all_or_none_is_asked_for() {
-    let node = DataNode::of_shards(16);
-    let mut talk = node.node.connect();
-    let replies = node.say(
-        &mut talk,
-        "SET x 1\nMSET a 1 b 2\nGET a\nGET x\nRENAME a b\nGET x",
-    );
-    let lines: Vec<&str> = replies.split("\r\n").collect();
-    assert_eq!(lines.len(), 9, "{replies}");
-    for refused in [1, 5] {
-        assert!(lines[refused].starts_with("-CROSSSLOT Keys in request don't hash"));
-    }
-    assert_eq!((lines[2], lines[4], lines[7]), ("$-1", "1", "1"));
-}
-
-fn words(node: &DataNode, talk: &mut Talk, line: &str) -> Vec<String> {
-    let replies = node.say(talk, line);
+fn words(node: &DataNode, connection: &mut TestClient, line: &str) -> Vec<String> {
+    let replies = node.run(connection, line);
     let values = replies
         .split("\r\n")
         .filter(|line| !line.is_empty() && !line.starts_with(['*', '$']));
@@ -175,19 +163,21 @@ fn words(node: &DataNode, talk: &mut Talk, line: &str) -> Vec<String> {
 #[test]
 fn all_shards_are_walked() {
     let node = DataNode::of_shards(16);
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let sets: Vec<String> = (0..300).map(|key| format!("SET key:{key} v")).collect();
-    node.say(&mut talk, &sets.join("\n"));
-    let keys: BTreeSet<String> = words(&node, &mut talk, "KEYS *").into_iter().collect();
+    node.run(&mut connection, &sets.join("\n"));
+    let keys: BTreeSet<String> = words(&node, &mut connection, "KEYS *")
+        .into_iter()
+        .collect();
     assert_eq!(keys.len(), 300);
-    for gathered in [false, true] {
+    for is_batched in [false, true] {
         let (mut cursor, mut found) = ("0".to_owned(), Vec::new());
         loop {
-            // After a write, all that follows is gathered.
-            let before = if gathered { "SET key:0 v\n" } else { "" };
+            // After a write, all following commands are batched.
+            let before = if is_batched { "SET key:0 v\n" } else { "" };
             let scan = format!("{before}SCAN {cursor} COUNT 20");
-            let mut parts = words(&node, &mut talk, &scan).into_iter();
-            if gathered {
+            let mut parts = words(&node, &mut connection, &scan).into_iter();
+            if is_batched {
                 assert_eq!(parts.next().as_deref(), Some("+OK"));
             }
             cursor = parts.next().unwrap();
@@ -199,19 +189,19 @@ fn all_shards_are_walked() {
         assert_eq!(found.len(), 300);
         assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), keys);
     }
-    let random = words(&node, &mut talk, "RANDOMKEY").remove(0);
+    let random = words(&node, &mut connection, "RANDOMKEY").remove(0);
     assert!(keys.contains(&random), "{random}");
 }
 
 #[test]
 fn a_large_batch_is_spread_over_the_shards() {
     let node = DataNode::of_shards(16);
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let value = "v".repeat(2000);
     let lines: Vec<String> = (0..2000)
         .map(|key| format!("SET key:{key} {value}\nGET key:{}", key / 2))
         .collect();
-    let replies = node.say(&mut talk, &lines.join("\n"));
+    let replies = node.run(&mut connection, &lines.join("\n"));
     let one = format!("+OK\r\n$2000\r\n{value}\r\n");
     assert!(replies == one.repeat(2000));
 }

@@ -1,144 +1,144 @@
-//! CLIENT TRACKING: who is told of which changes.
+//! Tests of CLIENT TRACKING: which clients get which invalidations.
 
 use super::data::DataNode;
-use super::{Talk, check};
+use super::{TestClient, check};
 
-/// What others have sent to a client, in words.
-fn told(talk: &Talk) -> String {
+/// The words of the messages that are queued for a client.
+fn pushes(connection: &TestClient) -> String {
     let mut bytes = Vec::new();
-    talk.client.take_pushes(&mut bytes);
+    connection.client.take_pushes(&mut bytes);
     String::from_utf8(bytes).unwrap().replace("\r\n", " ")
 }
 
 const OF_A: &str = ">2 $10 invalidate *1 $1 a ";
 
-/// A client that is told of changes in that way, and another one.
-fn tracking(how: &str) -> (DataNode, Talk, Talk) {
+/// A node, a client that tracks with the options `how`, and a second client.
+fn tracking(how: &str) -> (DataNode, TestClient, TestClient) {
     let node = DataNode::of_shards(1);
     let (mut reader, writer) = (node.node.connect(), node.node.connect());
-    let replies = node.say(&mut reader, &format!("HELLO 3\nCLIENT TRACKING ON {how}"));
+    let replies = node.run(&mut reader, &format!("HELLO 3\nCLIENT TRACKING ON {how}"));
     assert!(replies.ends_with("+OK\r\n"), "{replies}");
     (node, reader, writer)
 }
 
-/// All replies of a client have been sent.
-fn wait_for_input(talk: &Talk) {
-    talk.session.note_answered();
+/// Simulates that all replies of a client have been sent.
+fn wait_for_input(connection: &TestClient) {
+    connection.session.note_answered();
 }
 
 #[test]
-fn who_has_read_a_key_is_told_once_when_it_changes() {
+fn a_reader_is_notified_once_when_its_key_changes() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(&mut writer, "SET a 1\nSET b 1");
-    assert_eq!(told(&reader), "", "it has read nothing");
-    node.say(&mut reader, "GET a");
+    node.run(&mut writer, "SET a 1\nSET b 1");
+    assert_eq!(pushes(&reader), "", "it has read nothing");
+    node.run(&mut reader, "GET a");
     wait_for_input(&reader);
-    node.say(&mut writer, "SET b 2\nSET a 2\nSET a 3");
-    assert_eq!(told(&reader), OF_A);
-    node.say(&mut reader, "MGET a b\nCLIENT TRACKING OFF");
-    node.say(&mut writer, "SET a 4");
-    assert_eq!(told(&reader), "");
+    node.run(&mut writer, "SET b 2\nSET a 2\nSET a 3");
+    assert_eq!(pushes(&reader), OF_A);
+    node.run(&mut reader, "MGET a b\nCLIENT TRACKING OFF");
+    node.run(&mut writer, "SET a 4");
+    assert_eq!(pushes(&reader), "");
 }
 
 #[test]
-fn who_waits_for_a_reply_is_told_of_each_change() {
+fn a_reader_in_flight_is_notified_of_each_change() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(&mut reader, "GET a");
-    node.say(&mut writer, "SET a 1");
-    node.say(&mut writer, "SET a 2");
-    assert_eq!(told(&reader), format!("{OF_A}{OF_A}"));
+    node.run(&mut reader, "GET a");
+    node.run(&mut writer, "SET a 1");
+    node.run(&mut writer, "SET a 2");
+    assert_eq!(pushes(&reader), format!("{OF_A}{OF_A}"));
 }
 
 #[test]
-fn what_a_transaction_reads_is_told_of_though_it_changed_before() {
+fn a_transaction_tracks_keys_that_changed_before_exec() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(&mut reader, "MULTI\nGET a");
+    node.run(&mut reader, "MULTI\nGET a");
     wait_for_input(&reader);
-    node.say(&mut writer, "SET a 1");
-    told(&reader);
-    node.say(&mut reader, "EXEC");
+    node.run(&mut writer, "SET a 1");
+    pushes(&reader);
+    node.run(&mut reader, "EXEC");
     wait_for_input(&reader);
-    node.say(&mut writer, "SET a 2");
-    assert_eq!(told(&reader), OF_A);
+    node.run(&mut writer, "SET a 2");
+    assert_eq!(pushes(&reader), OF_A);
 }
 
 #[test]
-fn what_was_read_counts_when_tracking_is_turned_on_again() {
+fn keys_stay_tracked_when_tracking_is_turned_on_again() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(&mut reader, "GET a\nCLIENT TRACKING ON");
+    node.run(&mut reader, "GET a\nCLIENT TRACKING ON");
     wait_for_input(&reader);
-    node.say(&mut writer, "SET a 1");
-    assert_eq!(told(&reader), OF_A);
+    node.run(&mut writer, "SET a 1");
+    assert_eq!(pushes(&reader), OF_A);
 }
 
 #[test]
-fn keys_that_go_in_other_ways_are_told_of() {
+fn keys_removed_in_other_ways_are_invalidated() {
     let (node, mut reader, mut writer) = tracking("");
     for change in ["DEL a", "RENAME b a", "EXPIRE a 0", "HSET a f v"] {
-        node.say(&mut writer, "FLUSHALL\nSET b 1\nSET a 1");
+        node.run(&mut writer, "FLUSHALL\nSET b 1\nSET a 1");
         wait_for_input(&reader);
-        told(&reader);
-        node.say(&mut reader, "EXISTS a");
+        pushes(&reader);
+        node.run(&mut reader, "EXISTS a");
         wait_for_input(&reader);
         let change = change.replace("HSET a f v", "DEL a\nHSET a f v");
-        node.say(&mut writer, &change);
-        assert_eq!(told(&reader), OF_A, "{change}");
+        node.run(&mut writer, &change);
+        assert_eq!(pushes(&reader), OF_A, "{change}");
     }
-    node.say(&mut writer, "SET a 1\nFLUSHALL");
-    assert_eq!(told(&reader), ">2 $10 invalidate _ ");
+    node.run(&mut writer, "SET a 1\nFLUSHALL");
+    assert_eq!(pushes(&reader), ">2 $10 invalidate _ ");
 }
 
 #[test]
-fn only_what_is_opted_in_is_told_of() {
+fn only_opted_in_reads_are_tracked() {
     let (node, mut reader, mut writer) = tracking("OPTIN");
-    node.say(
+    node.run(
         &mut reader,
         "GET a\nCLIENT CACHING YES\nCLIENT SETNAME me\nGET b\nGET c",
     );
     wait_for_input(&reader);
-    node.say(&mut writer, "MSET a 1 b 1 c 1");
-    assert_eq!(told(&reader), OF_A.replace("$1 a", "$1 b"));
+    node.run(&mut writer, "MSET a 1 b 1 c 1");
+    assert_eq!(pushes(&reader), OF_A.replace("$1 a", "$1 b"));
     let (node, mut reader, mut writer) = tracking("OPTOUT");
-    node.say(&mut reader, "GET a\nCLIENT CACHING NO\nGET b");
+    node.run(&mut reader, "GET a\nCLIENT CACHING NO\nGET b");
     wait_for_input(&reader);
-    node.say(&mut writer, "MSET a 1 b 1");
-    assert_eq!(told(&reader), OF_A);
+    node.run(&mut writer, "MSET a 1 b 1");
+    assert_eq!(pushes(&reader), OF_A);
 }
 
 #[test]
 fn prefixes_need_no_reads() {
     let (node, reader, mut writer) = tracking("BCAST PREFIX a PREFIX x");
-    node.say(&mut writer, "SET b 1\nSET a 1");
-    assert_eq!(told(&reader), OF_A);
-    node.say(&mut writer, "MSET a 1 b 1 ab 1 x 1");
+    node.run(&mut writer, "SET b 1\nSET a 1");
+    assert_eq!(pushes(&reader), OF_A);
+    node.run(&mut writer, "MSET a 1 b 1 ab 1 x 1");
     let of_both = ">2 $10 invalidate *2 $1 a $2 ab ";
     assert_eq!(
-        told(&reader),
+        pushes(&reader),
         format!("{of_both}{}", OF_A.replace("$1 a", "$1 x"))
     );
 }
 
 #[test]
-fn another_client_may_be_told_instead() {
+fn invalidations_can_be_redirected() {
     let node = DataNode::of_shards(1);
     let (mut reader, mut listener) = (node.node.connect(), node.node.connect());
-    node.say(&mut listener, "SUBSCRIBE __redis__:invalidate");
+    node.run(&mut listener, "SUBSCRIBE __redis__:invalidate");
     let id = listener.client.id;
-    node.say(
+    node.run(
         &mut reader,
         &format!("CLIENT TRACKING ON REDIRECT {id}\nGET a"),
     );
     wait_for_input(&reader);
     assert_eq!(
-        node.say(&mut reader, "CLIENT GETREDIR"),
+        node.run(&mut reader, "CLIENT GETREDIR"),
         format!(":{id}\r\n")
     );
-    node.say(&mut reader, "SET a 1");
+    node.run(&mut reader, "SET a 1");
     assert_eq!(
-        told(&listener),
+        pushes(&listener),
         "*3 $7 message $20 __redis__:invalidate *1 $1 a "
     );
-    assert_eq!(told(&reader), "");
+    assert_eq!(pushes(&reader), "");
 }
 
 #[test]
@@ -162,38 +162,38 @@ fn contradictions_are_refused() {
 }
 
 #[test]
-fn who_is_gone_is_told_nothing_and_costs_nothing() {
+fn a_closed_client_is_no_longer_tracked() {
     let (node, reader, mut writer) = tracking("BCAST");
     let trackers = |node: &DataNode| node.node.server.shared().tracking.metrics().clients;
     assert_eq!(trackers(&node), 1);
     drop(reader);
     assert_eq!(trackers(&node), 0);
-    node.say(&mut writer, "SET a 1");
+    node.run(&mut writer, "SET a 1");
 }
 
 #[test]
-fn what_a_script_reads_its_caller_is_told_of() {
+fn the_reads_of_a_script_are_tracked_for_its_caller() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(
+    node.run(
         &mut reader,
         "EVAL \"return redis.call('get', KEYS[1])\" 1 a",
     );
     wait_for_input(&reader);
-    node.say(&mut writer, "SET a 2");
-    assert_eq!(told(&reader), OF_A);
+    node.run(&mut writer, "SET a 2");
+    assert_eq!(pushes(&reader), OF_A);
 }
 
 #[test]
 fn only_the_keys_that_a_script_reads_are_tracked() {
     for eval in ["EVAL", "EVAL_RO"] {
         let (node, mut reader, mut writer) = tracking("");
-        node.say(
+        node.run(
             &mut reader,
             &format!("{eval} \"return redis.call('get', 'a')\" 1 b"),
         );
         wait_for_input(&reader);
-        node.say(&mut writer, "MSET a 1 b 1");
-        assert_eq!(told(&reader), OF_A, "{eval}");
+        node.run(&mut writer, "MSET a 1 b 1");
+        assert_eq!(pushes(&reader), OF_A, "{eval}");
     }
 }
 
@@ -201,63 +201,63 @@ fn only_the_keys_that_a_script_reads_are_tracked() {
 fn noloop_leaves_out_own_writes() {
     for how in ["NOLOOP", "BCAST NOLOOP"] {
         let (node, mut reader, mut writer) = tracking(how);
-        node.say(&mut reader, "MGET a b c");
+        node.run(&mut reader, "MGET a b c");
         wait_for_input(&reader);
-        node.say(&mut reader, "SET b 1\nMULTI\nINCR c\nEXEC");
-        node.say(&mut reader, "SET a 0");
-        node.say(&mut writer, "SET a 1");
-        assert_eq!(told(&reader), OF_A, "{how}");
+        node.run(&mut reader, "SET b 1\nMULTI\nINCR c\nEXEC");
+        node.run(&mut reader, "SET a 0");
+        node.run(&mut writer, "SET a 1");
+        assert_eq!(pushes(&reader), OF_A, "{how}");
     }
 }
 
 #[test]
 fn a_flush_of_nothing_invalidates_and_a_published_message_does_not() {
     let (node, reader, mut writer) = tracking("BCAST");
-    node.say(&mut writer, "EVAL \"redis.call('publish', 'a', 'b')\" 0");
-    assert_eq!(told(&reader), "");
-    node.say(&mut writer, "FLUSHALL");
-    assert_eq!(told(&reader), ">2 $10 invalidate _ ");
+    node.run(&mut writer, "EVAL \"redis.call('publish', 'a', 'b')\" 0");
+    assert_eq!(pushes(&reader), "");
+    node.run(&mut writer, "FLUSHALL");
+    assert_eq!(pushes(&reader), ">2 $10 invalidate _ ");
 }
 
 #[test]
 fn the_limit_of_tracked_keys_is_a_setting() {
     let (node, mut reader, _) = tracking("");
-    node.say(
+    node.run(
         &mut reader,
         "MGET a b c\nCONFIG SET tracking-table-max-keys 1",
     );
     wait_for_input(&reader);
-    assert_eq!(told(&reader).matches("invalidate").count(), 2);
+    assert_eq!(pushes(&reader).matches("invalidate").count(), 2);
 }
 
 #[test]
-fn beyond_a_number_keys_go_that_nobody_waits_for() {
+fn the_limit_evicts_only_keys_without_a_read_in_flight() {
     let (node, mut reader, _) = tracking("");
     let shared = node.node.server.shared();
-    let forget = || shared.tracking.forget_beyond(2);
-    node.say(&mut reader, "MGET a b c d e");
+    let forget = || shared.tracking.evict_beyond(2);
+    node.run(&mut reader, "MGET a b c d e");
     forget();
     assert_eq!(
-        (shared.tracking.metrics().keys, told(&reader).len()),
+        (shared.tracking.metrics().keys, pushes(&reader).len()),
         (5, 0)
     );
     wait_for_input(&reader);
     forget();
     forget();
     assert_eq!(shared.tracking.metrics().keys, 2);
-    assert_eq!(told(&reader).matches("invalidate").count(), 3);
+    assert_eq!(pushes(&reader).matches("invalidate").count(), 3);
 }
 
 #[test]
 fn a_flush_before_exec_does_not_untrack_what_the_transaction_reads() {
     let (node, mut reader, mut writer) = tracking("");
-    node.say(&mut reader, "MULTI\nGET a");
-    node.say(&mut writer, "FLUSHALL");
-    told(&reader);
-    node.say(&mut reader, "EXEC");
+    node.run(&mut reader, "MULTI\nGET a");
+    node.run(&mut writer, "FLUSHALL");
+    pushes(&reader);
+    node.run(&mut reader, "EXEC");
     wait_for_input(&reader);
-    node.say(&mut writer, "SET a 1");
-    assert_eq!(told(&reader), OF_A);
+    node.run(&mut writer, "SET a 1");
+    assert_eq!(pushes(&reader), OF_A);
 }
 
 #[test]
@@ -265,8 +265,8 @@ fn a_key_that_changes_during_a_forwarded_script_is_invalidated() {
     let (node, reader, mut writer) = tracking("");
     let shared = node.node.server.shared();
     shared.tracking.record_changes(&reader.client, true);
-    node.say(&mut writer, "SET a 1");
+    node.run(&mut writer, "SET a 1");
     let keys: &[&[u8]] = &[b"a", b"b"];
     shared.tracking.note_late(&reader.client, Some(keys));
-    assert_eq!(told(&reader), OF_A);
+    assert_eq!(pushes(&reader), OF_A);
 }

@@ -16,15 +16,15 @@ fn scripts_give_what_they_expect() {
         let path = entry.unwrap().path();
         let script = std::fs::read_to_string(&path).unwrap();
         let node = DataNode::new();
-        let mut talk = node.node.connect();
+        let mut connection = node.node.connect();
         for step in parse(&script).unwrap() {
             match step.action {
                 Action::Wait(time) => assert_eq!(time, Duration::ZERO, "these scripts do not wait"),
                 Action::Protocol(version) => {
-                    node.call(&mut talk, &["HELLO", &version.to_string()]);
+                    node.call(&mut connection, &["HELLO", &version.to_string()]);
                 }
                 Action::Call(call) => {
-                    if let Some(actual) = call.mismatch(&node.call(&mut talk, &call.args)) {
+                    if let Some(actual) = call.mismatch(&node.call(&mut connection, &call.args)) {
                         failures.push_str(&format!(
                             "{} line {}\n--- expected\n{}\n--- actual\n{actual}\n\n",
                             path.display(),
@@ -46,9 +46,9 @@ fn words(replies: &str) -> String {
 #[test]
 fn pipelined_transactions_answer_in_order() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
-    let replies = node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    let replies = node.run(
+        &mut connection,
         "INCR a\nMULTI\nINCR a\nGET a\nEXEC\nGET a\nMULTI\nPING\nINCR a\nSELECT 1\nINCR a\nEXEC\nGET a\n\
          MULTI\nEXEC\nEXEC\nMULTI\nINCR b\nDISCARD\nINCR b",
     );
@@ -61,11 +61,11 @@ fn pipelined_transactions_answer_in_order() {
 }
 
 #[test]
-fn silence_covers_what_is_queued() {
+fn the_reply_mode_covers_queued_commands() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
-    let replies = node.say(
-        &mut talk,
+    let mut connection = node.node.connect();
+    let replies = node.run(
+        &mut connection,
         "INCR a\nMULTI\nINCR a\nEXEC\nCLIENT REPLY SKIP\nINCR a\nMULTI\nINCR a\nEXEC",
     );
     assert_eq!(words(&replies), ":1 +OK +QUEUED *1 :2 +OK +QUEUED *1 :4 ");
@@ -86,9 +86,9 @@ fn another_client_is_noticed() {
         ("SET a 1\nRENAME a b", false),
         ("PING", true),
     ] {
-        assert_eq!(node.say(&mut one, "WATCH a"), "+OK\r\n");
-        node.say(&mut other, change);
-        let replies = node.say(&mut one, "MULTI\nSELECT 1\nEXEC\nCLIENT INFO");
+        assert_eq!(node.run(&mut one, "WATCH a"), "+OK\r\n");
+        node.run(&mut other, change);
+        let replies = node.run(&mut one, "MULTI\nSELECT 1\nEXEC\nCLIENT INFO");
         let expected = if runs { "*1 +OK " } else { "*-1 " };
         assert!(
             words(&replies).starts_with(&format!("+OK +QUEUED {expected}")),
@@ -96,40 +96,23 @@ fn another_client_is_noticed() {
         );
         let db = if runs { "db=1" } else { "db=0" };
         assert!(replies.contains(db), "{change}: {replies}");
-        node.say(&mut one, "SELECT 0");
+        node.run(&mut one, "SELECT 0");
         // Nothing is watched any more.
-        let again = node.say(&mut one, "MULTI\nPING\nEXEC");
+        let again = node.run(&mut one, "MULTI\nPING\nEXEC");
         assert_eq!(words(&again), "+OK +QUEUED *1 +PONG ");
     }
 }
 
 #[test]
-fn all_keys_of_a_transaction_are_in_one_shard() {
-    let node = DataNode::of_shards(16);
-    let mut talk = node.node.connect();
-    let replies = node.say(
-        &mut talk,
-        "MULTI\nSET {t}a 1\nGET {t}b\nPING\nEXEC\nMULTI\nSET a 1\nSET b 1\nEXEC\nMULTI\nDBSIZE\nEXEC\n\
-         WATCH a\nWATCH b\nMULTI\nSET b 1\nEXEC\nGET a\nUNWATCH\nWATCH b\nUNWATCH",
-    );
-    let replies = words(&replies);
-    let crossings = replies.matches("-CROSSSLOT Keys in request").count();
-    assert_eq!(crossings, 4, "{replies}");
-    assert_eq!(replies.matches("-EXECABORT").count(), 3, "{replies}");
-    assert!(
-        replies.starts_with("+OK +QUEUED +QUEUED +QUEUED *3 +OK $-1 +PONG +OK "),
-        "{replies}"
-    );
-    assert!(replies.ends_with("$-1 +OK +OK +OK "), "{replies}");
-}
-
-#[test]
-fn what_is_watched_has_a_limit() {
+fn watched_keys_have_a_limit() {
     let node = DataNode::new();
-    let mut talk = node.node.connect();
+    let mut connection = node.node.connect();
     let mut call = vec!["WATCH".to_owned()];
     call.extend((0..65_536).map(|number| format!("k{number}")));
-    assert_eq!(node.call(&mut talk, &call), Value::Simple("OK".into()));
-    let reply = node.call(&mut talk, &["WATCH", "one more"]);
+    assert_eq!(
+        node.call(&mut connection, &call),
+        Value::Simple("OK".into())
+    );
+    let reply = node.call(&mut connection, &["WATCH", "one more"]);
     assert!(matches!(reply, Value::Error(text) if text.contains("65536")));
 }

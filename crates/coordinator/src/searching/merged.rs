@@ -1,0 +1,92 @@
+//! The result of a call over all shards.
+//!
+//! An aggregation may read every document of an index. Its hits stay encoded if none has to be dropped, and are merged as its steps take
+//! them.
+
+use base::Timestamp;
+use base::layout::Decoded;
+use engine::searching::Call;
+use search::index::{Cutoff, Found, Hit, Packed, PackedRow};
+use shard::Refusal;
+
+/// The total and the hits of a call.
+pub(super) struct Merged {
+    /// It has the hits unless they are in `encoded`.
+    pub(super) found: Found,
+    /// The parts of an aggregation.
+    encoded: Vec<Packed>,
+}
+
+fn unpack(part: Packed) -> Result<Found, Refusal> {
+    part.unpack().map_err(|_| Refusal::Busy)
+}
+
+impl Merged {
+    fn decoded(found: Found) -> Merged {
+        Merged {
+            found,
+            encoded: Vec::new(),
+        }
+    }
+
+    fn encoded(parts: Vec<Packed>) -> Merged {
+        let total = (parts.iter().map(|it| it.total)).fold(0, u64::saturating_add);
+        Merged {
+            found: Found {
+                total,
+                hits: Vec::new(),
+            },
+            encoded: parts,
+        }
+    }
+
+    /// The result of the only shard.
+    pub(super) fn whole(call: &Call, whole: Packed) -> Result<Merged, Refusal> {
+        match call {
+            Call::Aggregate(_) => Ok(Merged::encoded(vec![whole])),
+            _ => unpack(whole).map(Merged::decoded),
+        }
+    }
+
+    /// Merges the parts of all shards.
+    pub(super) fn new(call: &Call, parts: Vec<Packed>) -> Result<(Merged, Cutoff), Refusal> {
+        let selection = call.selection(Timestamp::ZERO);
+        if matches!(call, Call::Aggregate(_)) && selection.is_some_and(|it| it.keeps_all(&parts)) {
+            return Ok((Merged::encoded(parts), Cutoff::default()));
+        }
+        let parts: Vec<Found> = parts.into_iter().map(unpack).collect::<Result<_, _>>()?;
+        if let Some(selection) = selection {
+            let (found, cutoff) = selection.merge(parts);
+            return Ok((Merged::decoded(found), cutoff));
+        }
+        let mut hits = Vec::from_iter(parts.into_iter().flat_map(|it| it.hits));
+        hits.sort_by(|one, other| one.key.cmp(&other.key));
+        hits.dedup();
+        Ok((Merged::decoded(Found { total: 0, hits }), Cutoff::default()))
+    }
+
+    /// The number of hits.
+    pub(super) fn count(&self) -> usize {
+        self.found.hits.len() + self.encoded.iter().map(Packed::count).sum::<usize>()
+    }
+
+    /// The hits in their order: either all as rows, or none. It can be called only once.
+    pub(super) fn take_hits(
+        &mut self,
+        call: &Call,
+    ) -> (
+        impl Iterator<Item = Decoded<PackedRow<'_>>>,
+        impl Iterator<Item = Decoded<Hit>>,
+    ) {
+        let (rows, hits) = match self.encoded.iter().all(Packed::has_rows) {
+            true => (&self.encoded[..], &[][..]),
+            false => (&[][..], &self.encoded[..]),
+        };
+        let encoded = (call.selection(Timestamp::ZERO)).map(|it| it.interleave(hits));
+        let decoded = std::mem::take(&mut self.found.hits).into_iter();
+        (
+            Packed::interleave_rows(rows),
+            decoded.map(Ok).chain(encoded.into_iter().flatten()),
+        )
+    }
+}
