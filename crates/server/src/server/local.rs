@@ -126,7 +126,24 @@ struct Login {
 
 enum Purpose {
     Open(Outcome<LocalClient>),
-    CallOnce(Call, Outcome<(Output, bool)>),
+    CallOnce(Call, Unstarted),
+}
+
+/// The outcome of a call that has not begun. If it is dropped, as at shutdown, the caller learns that nothing has run.
+struct Unstarted(Option<Outcome<(Output, bool)>>);
+
+impl Unstarted {
+    fn into_outcome(mut self) -> Outcome<(Output, bool)> {
+        self.0.take().expect("only this takes it")
+    }
+}
+
+impl Drop for Unstarted {
+    fn drop(&mut self) {
+        if let Some(outcome) = self.0.take() {
+            drop(outcome.send(Err(STOPPING)));
+        }
+    }
 }
 
 impl LocalLogin<'_> {
@@ -151,8 +168,8 @@ impl LocalLogin<'_> {
         limits: CallLimits,
     ) -> Result<(Output, bool), &'static str> {
         let (outcome, output) = oneshot::channel();
-        self.send(Purpose::CallOnce((commands, limits), outcome))
-            .await?;
+        let purpose = Purpose::CallOnce((commands, limits), Unstarted(Some(outcome)));
+        self.send(purpose).await?;
         output.await.unwrap_or(Ok((Err(CallError::Closed), true)))
     }
 
@@ -232,7 +249,9 @@ pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
                     Box::pin(serve_once(&mut session, call, outcome, &core)).await;
                 }
                 Purpose::Open(outcome) => drop(outcome.send(Err(WRONG_PASSWORD))),
-                Purpose::CallOnce(_, outcome) => drop(outcome.send(Err(WRONG_PASSWORD))),
+                Purpose::CallOnce(_, outcome) => {
+                    drop(outcome.into_outcome().send(Err(WRONG_PASSWORD)));
+                }
             }
             drop(session);
             core.shared.clients.remove(client.id);
@@ -243,12 +262,12 @@ pub(crate) async fn accept(core: Rc<CoreServer>, logins: Arc<Logins>) {
 async fn serve_once(
     session: &mut Session,
     (input, limits): Call,
-    mut outcome: Outcome<(Output, bool)>,
+    outcome: Unstarted,
     core: &CoreServer,
 ) {
-    let client = session.client();
+    let (client, mut outcome) = (session.client(), outcome.into_outcome());
     if outcome.is_closed() || client.flags.killed.get() {
-        return;
+        return drop(outcome.send(Err(KILLED)));
     }
     let link = Link {
         client: &client,
@@ -526,5 +545,34 @@ async fn run(
             session.state.fence.lower();
             return Ok(replies);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_that_is_queued_at_shutdown_is_known_not_to_have_run() {
+        let logins = Logins::default();
+        let mut queue = logins.1.lock().await.take().unwrap();
+        let address = ([127, 0, 0, 1], 1).into();
+        let login = LocalLogin {
+            logins: &logins,
+            login: Login {
+                address,
+                local_address: address,
+                credentials: None,
+            },
+        };
+        let limits = CallLimits {
+            reply_bytes: 1,
+            refuses_writes: false,
+            no_touch: false,
+            blocking: Duration::ZERO,
+        };
+        let stop = async { drop(queue.recv().await) };
+        let (called, ()) = tokio::join!(login.call_once(Vec::new(), limits), stop);
+        assert_eq!(called.err(), Some(STOPPING));
     }
 }
