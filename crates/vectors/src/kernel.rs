@@ -8,7 +8,7 @@
 
 #![allow(
     unsafe_code,
-    reason = "AVX2 is detected at run time, and loads and prefetches are intrinsics"
+    reason = "AVX2 is detected at run time, and loads are intrinsics"
 )]
 
 use std::ops::{Mul, Sub};
@@ -50,8 +50,8 @@ fn sum<S: Simd, const IS_L2: bool>(simd: S, a: &[f32], b: &[f32], next: &[f32]) 
     let mut wide = [f32x8::splat(simd, 0.0); REGISTERS];
     for at in 0..a_blocks.len().min(b_blocks.len()) {
         if let Some(block) = next_blocks.next() {
-            prefetch_line(&block[0]);
-            prefetch_line(&block[LINE_BYTES / size_of::<f32>()]);
+            base::prefetch(&raw const block[0]);
+            base::prefetch(&raw const block[LINE_BYTES / size_of::<f32>()]);
         }
         for i in 0..REGISTERS {
             wide[i] += terms::<S, IS_L2>(simd, &a_blocks[at][i], &b_blocks[at][i]);
@@ -142,9 +142,9 @@ pub(crate) fn prefetch<T>(row: &[T]) {
     let row = &row[..row.len().min(PREFETCH_BYTES / size_of::<T>())];
     if let Some(last) = row.last() {
         for line in row.chunks(LINE_BYTES / size_of::<T>()) {
-            prefetch_line(&line[0]);
+            base::prefetch(&raw const line[0]);
         }
-        prefetch_line(last);
+        base::prefetch(last);
     }
 }
 
@@ -152,21 +152,8 @@ pub(crate) fn prefetch<T>(row: &[T]) {
 #[inline(always)]
 pub(crate) fn prefetch_start(row: &[f32]) {
     if let Some(first) = row.first() {
-        prefetch_line(first);
+        base::prefetch(first);
     }
-}
-
-/// Begins to load the line in which a value starts into the cache, on x86-64.
-#[inline(always)]
-fn prefetch_line<T>(value: &T) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: Every x86-64 processor has SSE, and a prefetch has no effect on the program.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(value).cast()) };
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = value;
 }
 
 #[cfg(test)]
