@@ -104,9 +104,10 @@ def vector(rng: random.Random) -> bytes:
 
 @dataset(STRING_SIZES)
 def string(n: int) -> Data:
-    """`k` and `s0` to `s99` hold `n` random letters, as does <value>."""
+    """`k`, `s0` to `s99` and `t0` to `t99` hold `n` random letters, as does <value>."""
     value = letters(n)
-    return Data([["SET", key, value] for key in ["k", *(f"s{at}" for at in range(100))]], {"value": value})
+    keys = ["k", *(f"{prefix}{at}" for prefix in "st" for at in range(100))]
+    return Data([["SET", key, value] for key in keys], {"value": value})
 
 
 @dataset(STRING_SIZES, fsync="never")
