@@ -99,6 +99,12 @@ impl Language {
             .filter(|stem| !stem.is_empty())
             .map_or_else(|| term.to_vec(), |stem| stem.into_owned().into_bytes())
     }
+
+    /// False only if that is not the stem of the term. It is far cheaper than [`Language::stem`].
+    pub(crate) fn may_have_stem(self, term: &[u8], stem: &[u8]) -> bool {
+        // The English stemmer changes only endings, and drops a leading apostrophe. Others replace accents or remove prefixes.
+        self != Language::default() || term.first() == stem.first() || term.starts_with(b"'")
+    }
 }
 
 /// The words that are neither indexed nor searched for.
@@ -232,6 +238,25 @@ mod tests {
         assert_eq!(stem("greek", "άνθρωποι".as_bytes()), "ανθρωπ".as_bytes());
         assert_eq!(stem("chinese", b"running"), b"running");
         assert_eq!(Language::by_name(b"klingon"), None);
+    }
+
+    #[test]
+    fn no_stem_is_ruled_out() {
+        let endings = "s es ies ied eed ed ing ying ly y e al ational sses ' 's é \u{0}";
+        let words = Vec::from_iter(endings.split(' ').chain(["", "sk", "d", "new", "ä"]));
+        for language in ["english", "german"].map(|it| Language::by_name(it.as_bytes()).unwrap()) {
+            for (one, other) in words
+                .iter()
+                .flat_map(|one| words.iter().map(move |it| (one, it)))
+            {
+                let term = [*one, other].concat().into_bytes();
+                assert!(
+                    language.may_have_stem(&term, &language.stem(&term)),
+                    "{one}{other}"
+                );
+            }
+        }
+        assert!(!Language::default().may_have_stem(b"running", b"fox"));
     }
 
     /// A panic would stop every replica that indexes the word. The Greek stemmer of Snowball 2.0 panics on some of these.

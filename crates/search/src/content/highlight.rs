@@ -157,19 +157,18 @@ impl<'l> Marker<'l> {
         let stems = self.stemmed.contains(identifier);
         let is_phonetic = self.phonetic.contains(identifier);
         let mut find = |term: &[u8]| {
-            work.spend(STEM_STEPS + listed / 8)?;
-            if self.stop_words.contains(term) {
-                return Ok(None);
-            }
-            let stem = if stems {
-                language.stem(term)
-            } else {
-                Vec::new()
-            };
             work.spend(self.words.iter().map(|word| word.steps(term)).sum())?;
-            Ok(self.words.iter().position(|word| {
+            let needs_stem = |word: &&Word| matches!(word, Word::Stemmed(_, stem) if language.may_have_stem(term, stem));
+            let mut stem = Vec::new();
+            if stems && self.words.iter().any(needs_stem) {
+                work.spend(STEM_STEPS)?;
+                stem = language.stem(term);
+            }
+            let found = self.words.iter().position(|word| {
                 (is_phonetic || !matches!(word, Word::Sound(_))) && word.matches(term, &stem)
-            }))
+            });
+            work.spend(found.map_or(0, |_| 4 + listed / 8))?;
+            Ok(found.filter(|_| !self.stop_words.contains(term)))
         };
         let (mut matches, mut position, mut outcome) = (Vec::<Match>::new(), 0, Ok(()));
         language.tokenize(text, &mut |term, span| {
