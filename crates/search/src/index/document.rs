@@ -29,7 +29,7 @@ const HEADS_OFFSET_MAX: usize = 64;
 /// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
 ///   or a term and [`NONE`], or [`NONE`] twice.
 /// - `TEXT`: the same, with a term for each token, stem and sound; then the position of each; then the position after each value;
-///   then the [place](Occurrences::place) of its first token.
+///   then the [place](Occurrences::add_places) of its first token.
 /// - `NUMERIC`: two for each number, which is [`ordered`]; then, if the first has a text, where that starts in `sort_texts`. A NUL ends it.
 /// - `GEO`: two for the bits of each longitude and latitude.
 /// - `VECTOR`: the id of each vector.
@@ -166,19 +166,32 @@ impl<'d> Occurrences<'d> {
         self.ends.last().copied().unwrap_or(0)
     }
 
-    /// Where the token at a position stands in the document. As in Redis, each `TEXT` field continues the one before it in the schema.
-    pub(super) fn place(self, position: u32) -> u32 {
-        let values_before = self.ends.partition_point(|end| *end <= position);
-        self.start + position + VALUE_GAP * values_before as u32
+    /// Appends where the tokens at these positions stand in the document. As in Redis, each `TEXT` field continues the one before it in the schema.
+    #[inline]
+    pub(super) fn add_places(self, positions: &[u32], places: &mut Vec<u32>) {
+        let values_before = |position: u32| match self.ends {
+            [_] => 0,
+            ends => ends.partition_point(|end| *end <= position) as u32,
+        };
+        for &position in positions {
+            places.push(self.start + position + VALUE_GAP * values_before(position));
+        }
     }
 
     /// The ascending positions of a term, if it occurs.
+    #[inline]
     pub(super) fn find(self, term: TermId) -> Option<&'d [u32]> {
+        /// Most terms occur less often. Those are counted without a branch.
+        const FEW: usize = 8;
         let start = self.terms.partition_point(|other| *other < term);
-        (self.terms.get(start) == Some(&term)).then(|| {
-            let count = self.terms[start..].partition_point(|other| *other == term);
-            self.positions.get(start..start + count).unwrap_or_default()
-        })
+        let rest = &self.terms[start..];
+        let count = match rest.first_chunk::<FEW>() {
+            Some(few) if few[FEW - 1] != term => {
+                few.iter().map(|it| usize::from(*it == term)).sum()
+            }
+            _ => rest.partition_point(|other| *other == term),
+        };
+        (count > 0).then(|| self.positions.get(start..start + count).unwrap_or_default())
     }
 
     /// The occurrences of a term after the first. A tag has none.

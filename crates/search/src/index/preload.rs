@@ -43,7 +43,12 @@ impl<'f> Wanted<'f> {
             for field in fields {
                 let cells = document.cells(*field);
                 let cells = cells.get(..FIELD_CELLS_MAX).map_or(cells, |it| &it[..1]);
-                bits = (cells.iter().step_by(LINE_CELLS)).fold(bits, |bits, cell| bits ^ cell);
+                // The cells seldom start a line, so the last may lie in one more.
+                let (lines, rest) = cells.as_chunks::<LINE_CELLS>();
+                for cell in lines.iter().map(|it| &it[0]) {
+                    bits ^= cell;
+                }
+                bits ^= rest.first().unwrap_or(&0) ^ cells.last().unwrap_or(&0);
             }
         }
         black_box(bits);

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::document::Document;
 use super::plan::Plan;
+use super::terms::CHECK_STEPS;
 use crate::query::Proximity;
 use crate::{Error, Work};
 
-/// See [`Occurrences::place`](super::document::Occurrences::place).
+/// See [`Occurrences::add_places`](super::document::Occurrences::add_places).
 type Place = u32;
 
 /// The memory of a place, with spare capacity.
@@ -20,9 +21,20 @@ pub(super) struct Places {
     all: Vec<Place>,
     /// Where those of each clause end, if it has any.
     ends: Vec<usize>,
+    /// For each of these clauses but the first, its first place that a search in order has not passed.
+    next: Vec<usize>,
 }
 
 impl Places {
+    /// The fewest steps of [`Places::are_close`].
+    pub(super) fn least_steps(plans: &[Plan<'_>]) -> u64 {
+        let each = plans.iter().map(|plan| match plan {
+            Plan::Words(terms) => 4 + CHECK_STEPS * terms.fields.len() as u64,
+            _ => 2,
+        });
+        each.sum()
+    }
+
     /// The clauses must match.
     fn read(
         &mut self,
@@ -34,12 +46,23 @@ impl Places {
         self.ends.clear();
         for plan in plans {
             let start = self.all.len();
-            self.collect(plan, document, work)?;
-            if !self.all[start..].is_sorted_by(|one, other| one < other) {
-                let mut own = self.all.split_off(start);
-                own.sort_unstable();
-                own.dedup();
-                self.all.extend(own);
+            if let Plan::Words(terms) = plan
+                && let Some(&[term]) = terms.known()
+            {
+                // The places of one term ascend, as its fields do.
+                for field in terms.fields.iter().map(|it| document.terms(*it)) {
+                    field.add_places(field.find(term).unwrap_or_default(), &mut self.all);
+                }
+                let steps = 3 + CHECK_STEPS as usize * terms.fields.len() + self.all.len() - start;
+                work.holding(start * PLACE_BYTES, |it| it.spend(steps as u64))?;
+            } else {
+                self.collect(plan, document, work)?;
+                if !self.all[start..].is_sorted_by(|one, other| one < other) {
+                    let mut own = self.all.split_off(start);
+                    own.sort_unstable();
+                    own.dedup();
+                    self.all.extend(own);
+                }
             }
             if self.all.len() > start {
                 self.ends.push(self.all.len());
@@ -59,9 +82,7 @@ impl Places {
             Plan::Words(terms) => {
                 for field in &terms.fields {
                     let (field, before) = (document.terms(*field), self.all.len());
-                    terms.visit(field, work, |_, run| {
-                        self.all.extend(run.iter().map(|at| field.place(*at)));
-                    })?;
+                    terms.visit(field, work, |_, run| field.add_places(run, &mut self.all))?;
                     let added = (self.all.len() - before) as u64;
                     work.holding(before * PLACE_BYTES, |it| it.spend(2 * added))?;
                 }
@@ -87,6 +108,28 @@ impl Places {
         (self.ends.iter()).map(move |end| &self.all[std::mem::replace(&mut start, *end)..*end])
     }
 
+    /// Whether each clause has a place after that of the one before it, all within that width. It passes each place once.
+    fn follow_within(&mut self, width: u64, work: &mut Work) -> Result<bool, Error> {
+        self.next.clone_from(&self.ends);
+        for &start in &self.all[..self.ends[0]] {
+            work.spend(self.ends.len() as u64 / 2)?;
+            let mut last = start;
+            for (next, &end) in self.next.iter_mut().zip(&self.ends[1..]) {
+                while *next < end && self.all[*next] <= last {
+                    *next += 1;
+                }
+                if *next == end {
+                    return Ok(false);
+                }
+                last = self.all[*next];
+            }
+            if u64::from(last - start) < width {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether clauses that all match have their words close enough.
     pub(super) fn are_close(
         &mut self,
@@ -103,16 +146,7 @@ impl Places {
         let width = count as u64 + u64::from(proximity.slop.unwrap_or(u32::MAX));
         let is_near = |start: &Place, later: &Place| u64::from(later - start) < width;
         if proximity.is_in_order {
-            for start in &self.all[..self.ends[0]] {
-                work.spend(2 * count as u64)?;
-                let last = self.lists().skip(1).try_fold(start, |before, list| {
-                    list.get(list.partition_point(|place| place <= before))
-                });
-                if last.is_some_and(|last| is_near(start, last)) {
-                    return Ok(true);
-                }
-            }
-            return Ok(false);
+            return self.follow_within(width, work);
         }
         let mut windows = Vec::with_capacity(count);
         for start in &self.all {

@@ -70,6 +70,7 @@ impl Store {
                 let Some(proximity) = *proximity else {
                     return Ok(within);
                 };
+                work.expect(within.len() * Places::least_steps(plans))?;
                 let mut places = Places::default();
                 return self.filter(&within, plan.fields(), work, |document, work| {
                     places.are_close(proximity, plans, document, work)
