@@ -83,6 +83,20 @@ def test_numbers_are_returned_as_they_are_stored(db, sortable):
     assert column(run(db, "FT.AGGREGATE i '@price:[19 20]' APPLY @price*2 AS twice")[1:], "twice") == ["39.8"]
 
 
+@pytest.mark.parametrize("sortable", ["", "SORTABLE"])
+def test_aggregations_do_not_depend_on_where_their_rows_are_reduced(db, sortable):
+    run(db, f"FT.CREATE i SCHEMA g TAG {sortable} n NUMERIC {sortable}")
+    numbers = ["1e17", "0.1", "-1e17", "1.0", "1", "0.2", "7"] * 30
+    replies_to(db, [("HSET", f"{at:03}", "g", f"g{at % 2}", "n", text) for at, text in enumerate(numbers)])
+    groups = "GROUPBY 1 @g REDUCE SUM 1 n AS sum REDUCE QUANTILE 2 n 0.5 AS median REDUCE TOLIST 1 n AS all"
+    assert run(db, f"FT.AGGREGATE i * {groups}")[1][:6] == b"g g0 sum 139.5 median 1".split()
+    for steps in [groups, "GROUPBY 1 @n REDUCE COUNT 0", "LOAD 1 __key FILTER @n<7 SORTBY 2 @n DESC LIMIT 20 20"]:
+        # No shard reduces the rows after a `LIMIT`.
+        assert run(db, f"FT.AGGREGATE i * {steps}") == run(db, f"FT.AGGREGATE i * LIMIT 0 999 FILTER 1 {steps}"), steps
+    run(db, "HSET 0 g first")
+    assert error(db, "FT.AGGREGATE", "i", "*", "APPLY", "@g+1", "GROUPBY", 0).endswith("'first'")
+
+
 def test_ids_of_thirty_digits_stay_apart(db):
     run(db, "FT.CREATE i SCHEMA id NUMERIC SORTABLE")
     ids = [f"12345678901234567890123456789{digit}" for digit in "123"]

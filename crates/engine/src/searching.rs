@@ -13,9 +13,9 @@ use command_spec::reply::NO_MEMORY;
 use command_spec::{Command, Flags, Handler, Loads, Meter, Reach, Reply, Spec, internal};
 use keyspace::indexes::{Maintained, definitions, row_bytes, with_source};
 use keyspace::{ShardState, tier};
-use search::aggregate::Aggregation;
+use search::aggregate::{Aggregation, Combiner};
 use search::content::{Fields, Loader, Projection};
-use search::index::{Cells, Found, Hit, Packed, Selection, Statistics};
+use search::index::{Cells, Found, Hit, Match, Packed, Selection, Statistics};
 use search::request::Search;
 use search::schema::{FieldId, FieldKind, Schema};
 use search::{Error, Value, Work, source};
@@ -401,16 +401,28 @@ impl<'p> Part<'p> {
                 let Call::Tags(field) = self.call else {
                     return Err(Stop::Refused(SYNTAX));
                 };
-                let mut found = Packed::default();
-                for key in index.tags(field, self.time, work)? {
-                    found.push(&Hit {
-                        key,
-                        ..Hit::default()
-                    });
-                }
-                Answer::Found(self.token(), found)
+                Answer::Found(self.token(), self.tags(field, work)?)
             }
         })
+    }
+
+    /// A hit for each tag of a field.
+    fn tags(&self, field: FieldId, work: &mut Work) -> Result<Packed, Error> {
+        let mut found = match self.reads_numerals {
+            true => Packed::of_rows(Vec::new()),
+            false => Packed::default(),
+        };
+        for key in self.index.index.tags(field, self.time, work)? {
+            found.unpacked_bytes += (size_of::<Hit>() + key.len()) as u64;
+            match self.reads_numerals {
+                true => found.push_row(&key, &Cells::new()),
+                false => found.push(&Hit {
+                    key,
+                    ..Hit::default()
+                }),
+            }
+        }
+        Ok(found)
     }
 
     /// This shard's hits, or without statistics the whole result. The hits from the position `loaded_from` on have their fields.
@@ -425,7 +437,14 @@ impl<'p> Part<'p> {
             && aggregation.takes_rows()
             && self.reads_numerals
         {
-            return self.find_rows(selection, &aggregation.projection, work);
+            let projection = &aggregation.projection;
+            let combine = |it| self.combine(it, selection, projection, work);
+            return match aggregation.combiner().map(combine) {
+                Some(Ok(found)) => Ok(found),
+                Some(Err(stop @ Stop::Query(Error::OutOfWork))) => Err(stop),
+                // Rows may fit where groups do not. And the coordinator reports the first row that fails in the order of all keys.
+                Some(Err(_)) | None => self.find_rows(selection, projection, work),
+            };
         }
         let (schema, time) = (&*self.index.schema, self.state.stamp());
         let read_text = &mut |key: &[u8], field, work: &mut Work| {
@@ -435,17 +454,15 @@ impl<'p> Part<'p> {
             Ok(text.flatten())
         };
         let projection = self.call.projection().filter(|_| loaded_from.is_some());
-        let loader = (projection.map(|it| Loader::new(it, schema, selection.query))).transpose()?;
-        let is_indexed = projection.is_some_and(|it| it.sortable.is_some());
+        let loader = projection.map_or(Ok(None), |it| self.loader(it, selection))?;
         let (mut found, mut own_bytes, mut loaded_bytes) = (Packed::default(), 0, 0);
         let mut add = |mut hit: Hit, work: &mut Work| {
             let mut fields_bytes = size_of::<Fields>();
-            if let Some(loader) = loader
-                .as_ref()
-                .filter(|_| loaded_from <= Some(found.count()))
-            {
-                let loader = (!is_indexed).then_some(loader);
-                self.load(loader, (&hit.key, time), &mut hit.fields, work)?;
+            if projection.is_some() && loaded_from <= Some(found.count()) {
+                match &loader {
+                    Some(loader) => hit.fields = self.load(loader, (&hit.key, time), work)?,
+                    None => self.adapt(&mut hit.fields),
+                }
                 fields_bytes = row_bytes(&hit.fields);
                 loaded_bytes += size_of::<Hit>() + hit.key.len() + fields_bytes;
             }
@@ -479,6 +496,40 @@ impl<'p> Part<'p> {
         Ok(found)
     }
 
+    /// What a combiner makes of all matches.
+    fn combine(
+        &self,
+        mut combiner: Combiner<'_>,
+        selection: Selection<'_>,
+        projection: &Projection,
+        work: &mut Work,
+    ) -> Result<Packed, Stop> {
+        let (loader, time) = (self.loader(projection, selection)?, self.state.stamp());
+        let add = |found: Match<'_>, work: &mut Work| {
+            let loaded = match &loader {
+                Some(loader) => self.load(loader, (found.key(), time), work)?,
+                None => Fields::new(),
+            };
+            combiner.add(found, loaded, work)?;
+            self.check_size(combiner.memory_bytes())
+        };
+        let sortable = projection.sortable.as_deref().unwrap_or_default();
+        let query = (selection.query, selection.time);
+        let total = (self.index.index).visit_matches(query, sortable, work, add)?;
+        Ok(combiner.finish(total))
+    }
+
+    /// `None` if the index has all fields of the projection.
+    fn loader<'l>(
+        &'l self,
+        projection: &'l Projection,
+        selection: Selection<'l>,
+    ) -> Result<Option<Loader<'l>>, Error> {
+        let loader = Loader::new(projection, &self.index.schema, selection.query)?;
+        let has_fields = projection.has_all || !projection.named.is_empty();
+        Ok((has_fields && projection.sortable.is_none()).then_some(loader))
+    }
+
     /// The hits of an aggregation that [takes rows](Aggregation::takes_rows).
     fn find_rows(
         &self,
@@ -486,17 +537,15 @@ impl<'p> Part<'p> {
         projection: &Projection,
         work: &mut Work,
     ) -> Result<Packed, Stop> {
-        let loader = Loader::new(projection, &self.index.schema, selection.query)?;
+        let loader = self.loader(projection, selection)?;
         let (sortable, time) = (projection.sortable.as_deref(), self.state.stamp());
         let names = || projection.named.iter().map(|it| &it.1);
         let (mut found, mut bytes) = (Packed::of_rows(names().cloned().collect()), 0);
         let add = |key: &[u8], cells: &mut Cells, work: &mut Work| {
-            if !projection.named.is_empty() {
-                let (loader, mut fields) = (sortable.is_none().then_some(&loader), Fields::new());
-                self.load(loader, (key, time), &mut fields, work)?;
+            if let Some(loader) = &loader {
                 // The fields are in the order of the names.
                 let mut positions = names().zip(0..=u16::MAX);
-                for (name, value) in fields {
+                for (name, value) in self.load(loader, (key, time), work)? {
                     cells.extend(positions.find(|it| *it.0 == name).map(|it| (it.1, value)));
                 }
             }
@@ -527,24 +576,26 @@ impl<'p> Part<'p> {
         Err(Stop::Refused(refusal))
     }
 
-    /// Counts an access to a document at `time`, and reads its fields. Without a loader, `fields` has them already.
+    /// Counts an access to a document at `time`, and reads its fields.
     fn load(
         &self,
-        loader: Option<&Loader<'_>>,
+        loader: &Loader<'_>,
         (key, time): (&[u8], Timestamp),
-        fields: &mut Fields,
         work: &mut Work,
-    ) -> Result<(), Error> {
+    ) -> Result<Fields, Error> {
         work.spend(50)?;
         (self.state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
-        if let Some(loader) = loader {
-            let loaded = self.read((key, time), work, |it, work| loader.load(key, it, work))?;
-            *fields = loaded.transpose()?.unwrap_or_default();
-        }
+        let loaded = self.read((key, time), work, |it, work| loader.load(key, it, work))?;
+        let mut fields = loaded.transpose()?.unwrap_or_default();
+        self.adapt(&mut fields);
+        Ok(fields)
+    }
+
+    /// Leaves out what the coordinator cannot decode.
+    fn adapt(&self, fields: &mut Fields) {
         if !self.reads_numerals {
             fields.iter_mut().for_each(|(_, it)| it.drop_numerals());
         }
-        Ok(())
     }
 
     /// The fields of each key at `time`. The result is empty if the call returns no fields.
@@ -562,8 +613,7 @@ impl<'p> Part<'p> {
         let loader = Loader::new(projection, &self.index.schema, selection.query)?;
         let (mut all, mut bytes) = (Vec::new(), 0);
         for key in keys {
-            let fields = all.push_mut(Fields::new());
-            self.load(Some(&loader), (key, time), fields, work)?;
+            let fields = all.push_mut(self.load(&loader, (key, time), work)?);
             bytes += size_of::<Hit>() + key.len() + row_bytes(fields);
             self.check_size(bytes)?;
         }

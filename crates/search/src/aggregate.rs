@@ -1,22 +1,28 @@
 //! `FT.AGGREGATE`: its arguments, and the pipeline that turns hits into rows.
 //!
 //! `arguments` reads the clauses, `plan` resolves their properties to the cells of a row, and `pipeline` runs the steps.
+//! Where it can, each shard first reduces its matches with a `combiner`, to `partial` groups or a `shortlist`.
 //! The result depends only on the sequence of hits: groups and `TOLIST` are in the order of [`Value::compare`](crate::Value::compare),
 //! and sorts are stable.
 
 mod arguments;
+mod combiner;
 mod group;
+mod partial;
 mod pipeline;
 mod plan;
 mod reducer;
 mod row;
+mod shortlist;
 mod sort;
+mod sum;
 #[cfg(test)]
 mod tests;
 
 use base::layout::List;
 
 use self::arguments::Arguments;
+pub use self::combiner::Combiner;
 pub use self::pipeline::Pipeline;
 use self::plan::{Plan, Source};
 use crate::content::{Fields, Projection};

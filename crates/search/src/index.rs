@@ -15,6 +15,7 @@ mod geo;
 mod layouts;
 mod lexicon;
 mod lifetimes;
+mod matched;
 mod nearest;
 mod packed;
 mod plan;
@@ -41,12 +42,16 @@ pub use vectors::{LinkTask, SavedGraph};
 
 use self::lexicon::Dictionary;
 use self::lifetimes::Lifetimes;
-pub use self::packed::{Cells, Packed, PackedRow};
+pub use self::matched::Match;
+pub(crate) use self::packed::Combined;
+pub use self::packed::{Cells, Packed, PackedRow, Piece};
 use self::plan::Plan;
+use self::preload::Wanted;
 use self::rank::Rank;
 use self::run::{Past, Run};
 use self::scoring::Basis;
 use self::store::{Change, SEEK_STEPS, Store};
+use self::terms::CHECK_STEPS;
 use crate::content::{Fields, Projection};
 use crate::query::{Query, Scorer};
 use crate::schema::{FieldId, Schema};
@@ -521,6 +526,30 @@ impl Index {
         let statistics = Statistics::default();
         let run = Run::new(&self.store, selection, plan, &statistics, work)?;
         run.visit_rows(&expired, fields, work, visit)
+    }
+
+    /// Visits all matches in no certain order, and returns their number. `visit` may read these `SORTABLE` fields. The query must have
+    /// no KNN.
+    ///
+    /// # Errors
+    /// [`Error::OutOfWork`], or that of `visit`.
+    pub fn visit_matches<E: From<Error>>(
+        &self,
+        (query, time): (&Query, Timestamp),
+        fields: &[FieldId],
+        work: &mut Work,
+        mut visit: impl FnMut(Match<'_>, &mut Work) -> Result<(), E>,
+    ) -> Result<u64, E> {
+        assert!(query.knn.is_none());
+        let (store, expired) = (&self.store, self.store.bitmap(self.expired(time, work)?));
+        let plan = Plan::new(store, &query.root, work)?;
+        let matches = store.matches(&plan, query, &expired, work)?;
+        // This is paid first, so that a request that is too short for it fails before it has done the work.
+        work.spend(matches.len() * (1 + CHECK_STEPS * fields.len() as u64))?;
+        for (_, document) in store.read_ahead(&*matches, Wanted::fields(fields)) {
+            visit(Match { store, document }, work)?;
+        }
+        Ok(matches.len())
     }
 
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:

@@ -111,6 +111,22 @@ impl Value {
         }
     }
 
+    /// The order of two values that [compare](Value::compare) as equal, such as `1` and `1.0`. The first stands for both in a result.
+    pub(crate) fn compare_spelling(&self, other: &Value) -> Ordering {
+        match (self, other) {
+            (Value::Number(one), Value::Number(other)) => one.to_bits().cmp(&other.to_bits()),
+            (Value::Number(_), Value::Numeral(..)) => Ordering::Less,
+            (Value::Numeral(..), Value::Number(_)) => Ordering::Greater,
+            (Value::Numeral(_, one), Value::Numeral(_, other)) => {
+                (one.len(), one).cmp(&(other.len(), other))
+            }
+            (Value::List(one), Value::List(other)) => (one.iter().zip(other))
+                .map(|(one, other)| one.compare_spelling(other))
+                .fold(Ordering::Equal, Ordering::then),
+            _ => Ordering::Equal,
+        }
+    }
+
     /// A number or text as replies show it. An integer of 64 bits has all its digits, and another number is printed like C's `%.12g`.
     pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match self {

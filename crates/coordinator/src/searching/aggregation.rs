@@ -30,7 +30,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
         let failed = |error: search::Error| Stop::Reply(Reply::error(error));
         let (mut pipeline, mut work) = (aggregation.start(ANSWER_BYTES), Work::within(steps));
         pipeline.set_matches(merged.found.total);
-        let ((mut packed, mut hits), mut paused_at) = (merged.take_hits(whole), steps);
+        let ((mut pieces, mut packed, mut hits), mut paused_at) = (merged.take_hits(whole), steps);
         let Rows { total, mut rows } = loop {
             if let Some(row) = packed.next() {
                 let row = row.map_err(|_| shard::Refusal::Busy)?;
@@ -38,6 +38,9 @@ impl<H: TransactionHost> Searcher<'_, H> {
             } else if let Some(hit) = hits.next() {
                 let hit = hit.map_err(|_| shard::Refusal::Busy)?;
                 pipeline.push(hit, &mut work).map_err(failed)?;
+            } else if let Some(piece) = pieces.next() {
+                let piece = piece.map_err(|_| shard::Refusal::Busy)?;
+                pipeline.push_piece(piece, &mut work).map_err(failed)?;
             } else if let Some(rows) = pipeline.finish(&mut work).map_err(failed)? {
                 break rows;
             }
@@ -49,7 +52,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
                 self.host.sleep(Duration::from_micros(1)).await;
             }
         };
-        drop((packed, hits));
+        drop((pieces, packed, hits));
         drop(merged);
         let Some(cursor) = aggregation.cursor else {
             return Ok(replies::rows(total, rows, self.is_resp3));

@@ -6,7 +6,7 @@
 use base::Timestamp;
 use base::layout::Decoded;
 use engine::searching::Call;
-use search::index::{Cutoff, Found, Hit, Packed, PackedRow};
+use search::index::{Cutoff, Found, Hit, Packed, PackedRow, Piece};
 use shard::Refusal;
 
 /// The total and the hits of a call.
@@ -51,7 +51,11 @@ impl Merged {
     /// Merges the parts of all shards.
     pub(super) fn new(call: &Call, parts: Vec<Packed>) -> Result<(Merged, Cutoff), Refusal> {
         let selection = call.selection(Timestamp::ZERO);
-        if matches!(call, Call::Aggregate(_)) && selection.is_some_and(|it| it.keeps_all(&parts)) {
+        // If more hits are wanted than a shard may return, each part is complete, and together they may exceed that count.
+        if let (Call::Aggregate(aggregation), Some(it)) = (call, selection)
+            && (it.keeps_all(&parts)
+                || it.query.knn.is_none() && aggregation.hits_wanted() > it.count)
+        {
             return Ok((Merged::encoded(parts), Cutoff::default()));
         }
         let parts: Vec<Found> = parts.into_iter().map(unpack).collect::<Result<_, _>>()?;
@@ -65,16 +69,18 @@ impl Merged {
         Ok((Merged::decoded(Found { total: 0, hits }), Cutoff::default()))
     }
 
-    /// The number of hits.
-    pub(super) fn count(&self) -> usize {
-        self.found.hits.len() + self.encoded.iter().map(Packed::count).sum::<usize>()
+    /// The number of hits, with the matches that shards have reduced.
+    pub(super) fn count(&self) -> u64 {
+        let each = self.encoded.iter().map(Packed::covered);
+        each.fold(self.found.hits.len() as u64, u64::saturating_add)
     }
 
-    /// The hits in their order: either all as rows, or none. It can be called only once.
+    /// The pieces that stand for reduced matches, and the hits in their order: either all as rows, or none. It can be called only once.
     pub(super) fn take_hits(
         &mut self,
         call: &Call,
     ) -> (
+        impl Iterator<Item = Decoded<Piece<'_>>>,
         impl Iterator<Item = Decoded<PackedRow<'_>>>,
         impl Iterator<Item = Decoded<Hit>>,
     ) {
@@ -85,6 +91,7 @@ impl Merged {
         let encoded = (call.selection(Timestamp::ZERO)).map(|it| it.interleave(hits));
         let decoded = std::mem::take(&mut self.found.hits).into_iter();
         (
+            self.encoded.iter().flat_map(Packed::pieces),
             Packed::interleave_rows(rows),
             decoded.map(Ok).chain(encoded.into_iter().flatten()),
         )

@@ -56,7 +56,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
         }
         let parsed_at = host.monotonic();
         let merged = self.find(&target, &call, &args).await?;
-        let (found_at, total, hits) = (host.monotonic(), merged.found.total, merged.count() as u64);
+        let (found_at, total, hits) = (host.monotonic(), merged.found.total, merged.count());
         let (query, last_phase, results) = match &call {
             Call::Search(it) => (
                 &it.query,

@@ -20,7 +20,7 @@ pub struct Request {
     pub time: Option<Timestamp>,
     /// The operation to perform.
     pub question: Question,
-    /// Whether the coordinator can decode [`search::Value::Numeral`] and [rows](Packed::of_rows). Release 0.4.0 cannot.
+    /// Whether the coordinator can decode [`search::Value::Numeral`], [rows](Packed::of_rows) and [pieces](Packed::pieces). Release 0.4.0 cannot.
     pub reads_numerals: bool,
 }
 

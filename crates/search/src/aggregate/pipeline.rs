@@ -6,15 +6,15 @@
 use std::mem;
 use std::ops::Range;
 
+use base::field::DecodeError;
+
 use super::Rows;
 use super::group::Groups;
-use super::plan::{Plan, Source, Step, Target};
-use super::row::{Drained, Memory, Row, fields_bytes};
+use super::plan::{Plan, Source, Step};
+use super::row::{Drained, Memory, Row, fields_bytes, invalid_part, within_row_steps};
 use super::sort::Sorter;
 use crate::content::Fields;
-use crate::expression::{Expression, ROW_STEPS_MAX, is_true};
-use crate::index::{Hit, PackedRow};
-use crate::text::lower_case;
+use crate::index::{Hit, PackedRow, Piece};
 use crate::{Error, Value, Work};
 
 /// The steps after which [`Pipeline::finish`] returns.
@@ -35,9 +35,7 @@ pub struct Pipeline<'a> {
 
 /// A [`Step`] with its state.
 enum Stage<'a> {
-    Apply(&'a Expression, &'a [usize], usize),
-    Filter(&'a Expression, &'a [usize]),
-    FirstMatch(usize, usize),
+    Stateless(&'a Step),
     Limit(&'a Range<usize>),
     Sort(Sorter<'a>),
     Group(Groups<'a>),
@@ -46,9 +44,7 @@ enum Stage<'a> {
 impl<'a> Pipeline<'a> {
     pub(super) fn new(plan: &'a Plan, limit_bytes: usize) -> Pipeline<'a> {
         let stages = plan.steps.iter().map(|step| match step {
-            Step::Apply(expression, inputs, cell) => Stage::Apply(expression, inputs, *cell),
-            Step::Filter(expression, inputs) => Stage::Filter(expression, inputs),
-            Step::FirstMatch(from, to) => Stage::FirstMatch(*from, *to),
+            Step::Apply(..) | Step::Filter(..) | Step::FirstMatch(..) => Stage::Stateless(step),
             Step::Limit(wanted) => Stage::Limit(wanted),
             Step::Sort(keys, wanted) => Stage::Sort(Sorter::new(keys, wanted.clone())),
             Step::Group(grouping) => Stage::Group(Groups::new(grouping)),
@@ -91,7 +87,7 @@ impl<'a> Pipeline<'a> {
         work.spend(fields_bytes(&hit.fields) as u64 / 16)?;
         for (name, value) in hit.fields {
             match self.plan.fields.get(&name) {
-                Some(target) => store(&mut row, *target, value),
+                Some(target) => target.store(&mut row, value),
                 None => row.rest.push((name, value)),
             }
         }
@@ -108,15 +104,31 @@ impl<'a> Pipeline<'a> {
             row.set(*cell, Some(Value::Text(packed.key.to_vec())));
         }
         for cell in packed.cells() {
-            let found =
-                (cell.ok()).and_then(|(at, it)| Some((self.plan.named.get(usize::from(at))?, it)));
-            let Some((target, value)) = found else {
-                return Err(Error::Invalid("A shard has returned an invalid row".into()));
-            };
+            let (at, value) = cell.map_err(invalid_part)?;
+            let target = self.plan.named.get(usize::from(at));
+            let target = target.ok_or_else(|| invalid_part(DecodeError::Value("cell")))?;
             work.spend(2 + value.memory_bytes() as u64 / 16)?;
-            store(&mut row, *target, value);
+            target.store(&mut row, value);
         }
         self.feed(0, row, work)
+    }
+
+    /// Takes a piece of what a shard's [`Combiner`](super::Combiner) has returned beside its rows. Pieces may come in any order.
+    ///
+    /// # Errors
+    /// A limit is reached, or the piece is invalid.
+    pub fn push_piece(&mut self, piece: Piece<'_>, work: &mut Work) -> Result<(), Error> {
+        let at = self.plan.stateless_steps();
+        match (piece, self.stages.get_mut(at)) {
+            (Piece::Group(record), Some(Stage::Group(groups))) => {
+                groups.merge(record, &mut self.memory, work)
+            }
+            (Piece::Outranked(count), Some(Stage::Sort(_))) => {
+                self.reached[at] = self.reached[at].saturating_add(count as usize);
+                Ok(())
+            }
+            _ => Err(invalid_part(DecodeError::Value("piece"))),
+        }
     }
 
     /// After the last hit: does about a millisecond of the remaining work, and returns the result once there is none.
@@ -157,18 +169,9 @@ impl<'a> Pipeline<'a> {
         (self.matches.filter(|_| counts_hits)).unwrap_or(self.reached[counted] as u64)
     }
 
-    /// Passes a row to that stage, within [`ROW_STEPS_MAX`].
+    /// Passes a row to that stage.
     fn feed(&mut self, from: usize, row: Row, work: &mut Work) -> Result<(), Error> {
-        let allowed = work.left().min(ROW_STEPS_MAX);
-        let mut row_work = Work::within(allowed);
-        let result = self.pass(from, row, &mut row_work);
-        work.spend(allowed - row_work.left())?;
-        match result {
-            Err(Error::OutOfWork) if work.left() > 0 => Err(Error::Invalid(format!(
-                "A row of an aggregation may take at most {ROW_STEPS_MAX} steps: use simpler expressions or shorter values"
-            ))),
-            result => result,
-        }
+        within_row_steps(work, |work| self.pass(from, row, work))
     }
 
     fn pass(&mut self, from: usize, mut row: Row, work: &mut Work) -> Result<(), Error> {
@@ -179,19 +182,10 @@ impl<'a> Pipeline<'a> {
         {
             *reached += 1;
             match stage {
-                Stage::Apply(expression, inputs, cell) => {
-                    let value = expression.evaluate(&|at| row.get(inputs[at]), work)?;
-                    row.set(*cell, Some(value));
-                }
-                Stage::Filter(expression, inputs) => {
-                    if !is_true(&expression.evaluate(&|at| row.get(inputs[at]), work)?) {
+                Stage::Stateless(step) => {
+                    if !step.apply(&mut row, work)? {
                         return Ok(());
                     }
-                }
-                Stage::FirstMatch(from, to) => {
-                    let array = row.get(*from);
-                    work.spend(array.map_or(0, Value::memory_bytes) as u64)?;
-                    row.set(*to, array.and_then(first_match));
                 }
                 Stage::Limit(wanted) if wanted.contains(&(*reached - 1)) => {}
                 Stage::Limit(_) => return Ok(()),
@@ -214,30 +208,4 @@ impl<'a> Pipeline<'a> {
         fields.shrink_to_fit();
         self.memory.hold(fields_bytes(self.rows.push_mut(fields)))
     }
-}
-
-fn store(row: &mut Row, target: Target, value: Value) {
-    match (target, value) {
-        (Target::LowerCase(cell), Value::Text(mut text)) => {
-            match text.is_ascii() {
-                true => text.make_ascii_lowercase(),
-                false => text = lower_case(&text),
-            }
-            row.set(cell, Some(Value::Text(text)));
-        }
-        (Target::Cell(cell) | Target::LowerCase(cell), value) => row.set(cell, Some(value)),
-        (Target::Hidden, _) => {}
-    }
-}
-
-fn first_match(array: &Value) -> Option<Value> {
-    let Value::Text(text) = array else {
-        return Some(array.clone());
-    };
-    let parsed = json::codec::text::read(str::from_utf8(text).ok()?, None, usize::MAX).ok()?;
-    let first = parsed.node.view().children().next()?.value;
-    Some(match first.kind() {
-        json::Kind::Boolean => Value::Text(first.to_text().into_owned().into_bytes()),
-        _ => crate::source::value(first),
-    })
 }

@@ -8,14 +8,15 @@ use std::ops::Range;
 
 use super::arguments::{Arguments, Arrangement, Clause, Reduce, at_most, bad, number, without_at};
 use super::group::Grouping;
-use super::reducer::{Reducer, Summary};
-use super::row::SortKey;
+use super::reducer::{Reducer, Spread};
+use super::row::{Row, SortKey};
 use super::{NAME_BYTES_MAX, SAMPLE_MAX};
-use crate::Error;
 use crate::content::Projection;
-use crate::expression::{Expression, MATCHED_TERMS, PROPERTIES_MAX, excerpt};
+use crate::expression::{Expression, MATCHED_TERMS, PROPERTIES_MAX, excerpt, is_true};
 use crate::query::Query;
 use crate::schema::{Field, FieldId, FieldKind, KeyType, Schema};
+use crate::text::lower_case;
+use crate::{Error, Value, Work};
 
 /// The count of a `SORTBY` without `MAX` or `LIMIT`, as in Redis.
 const SORTED_ROWS: usize = 10;
@@ -54,6 +55,33 @@ pub(super) enum Target {
     Hidden,
 }
 
+impl Target {
+    pub(super) fn cell(self) -> Option<usize> {
+        match self {
+            Target::Cell(cell) | Target::LowerCase(cell) => Some(cell),
+            Target::Hidden => None,
+        }
+    }
+
+    pub(super) fn store(self, row: &mut Row, value: Value) {
+        if let Some(cell) = self.cell() {
+            row.set(cell, Some(value));
+            self.normalize(row);
+        }
+    }
+
+    /// Completes [`Target::store`] for a value that is in its cell.
+    #[inline]
+    pub(super) fn normalize(self, row: &mut Row) {
+        if let Target::LowerCase(cell) = self
+            && let Some(Value::Text(text)) = row.cell_mut(cell)
+            && (text.iter()).any(|it| it.is_ascii_uppercase() || !it.is_ascii())
+        {
+            *text = lower_case(text);
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// With the cells of its properties, and that of its result.
@@ -65,6 +93,41 @@ pub(super) enum Step {
     Limit(Range<usize>),
     Sort(Vec<SortKey>, Range<usize>),
     Group(Grouping),
+}
+
+impl Step {
+    /// Runs a step that needs no other rows. Returns whether the row passes.
+    pub(super) fn apply(&self, row: &mut Row, work: &mut Work) -> Result<bool, Error> {
+        match self {
+            Step::Apply(expression, inputs, cell) => {
+                let value = expression.evaluate(&|at| row.get(inputs[at]), work)?;
+                row.set(*cell, Some(value));
+            }
+            Step::Filter(expression, inputs) => {
+                let value = expression.evaluate(&|at| row.get(inputs[at]), work)?;
+                return Ok(is_true(&value));
+            }
+            Step::FirstMatch(from, to) => {
+                let array = row.get(*from);
+                work.spend(array.map_or(0, Value::memory_bytes) as u64)?;
+                row.set(*to, array.and_then(first_match));
+            }
+            Step::Limit(_) | Step::Sort(..) | Step::Group(_) => unreachable!("it has a state"),
+        }
+        Ok(true)
+    }
+}
+
+fn first_match(array: &Value) -> Option<Value> {
+    let Value::Text(text) = array else {
+        return Some(array.clone());
+    };
+    let parsed = json::codec::text::read(str::from_utf8(text).ok()?, None, usize::MAX).ok()?;
+    let first = parsed.node.view().children().next()?.value;
+    Some(match first.kind() {
+        json::Kind::Boolean => Value::Text(first.to_text().into_owned().into_bytes()),
+        _ => crate::source::value(first),
+    })
 }
 
 impl Plan {
@@ -132,6 +195,17 @@ impl Plan {
 
     pub(super) fn reads_terms(&self) -> bool {
         (self.sources.iter()).any(|(_, source)| matches!(source, Source::Terms))
+    }
+
+    /// The number of the steps before the first that needs other rows.
+    pub(super) fn stateless_steps(&self) -> usize {
+        let is_stateless = |it: &&Step| {
+            matches!(
+                it,
+                Step::Apply(..) | Step::Filter(..) | Step::FirstMatch(..)
+            )
+        };
+        self.steps.iter().take_while(is_stateless).count()
     }
 
     /// A limit that every hit reaches in its order, with its position among the steps.
@@ -402,9 +476,8 @@ impl Planner<'_> {
                 Reducer::Extreme(self.sort_key(name, function == b"MAX")?, None)
             }
             (b"COLLECT", _) => return Err(Error::Invalid("COLLECT is not supported".into())),
-            (_, [name]) if let Some(result) = Summary::by_name(&function) => {
-                Reducer::Statistic(self.operand(name)?, Summary::default(), result)
-            }
+            (b"SUM" | b"AVG", [name]) => Reducer::sum(self.operand(name)?, function == b"AVG"),
+            (b"STDDEV", [name]) => Reducer::Deviation(self.operand(name)?, Spread::default()),
             _ => {
                 let (function, count) = (excerpt(reduce.function), args.len());
                 return Err(Error::Invalid(format!(

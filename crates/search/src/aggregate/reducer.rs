@@ -2,24 +2,41 @@
 //!
 //! Only `COUNT` and `FIRST_VALUE` take rows in which the property is missing or null. The numeric ones skip what is no number,
 //! and give 0 if nothing is left.
+//!
+//! The result of one that [can merge](Reducer::can_merge) does not depend on the order of its rows: sums are exact, and of equal numbers
+//! the first [spelling](Value::compare_spelling) is kept.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
 use base::Rng;
+use base::field::{DecodeError, Fields};
+use base::layout::{Layout, Plain};
 
-use super::row::{ITEM_BYTES, Ordered, Row, SortKey, search_steps};
+use super::row::{ITEM_BYTES, Ordered, Row, SortKey, invalid_part, search_steps};
+use super::sum::ExactSum;
 use crate::{Error, Value, Work};
 
 /// The first node of a B-tree, which has space for 11 items.
 const TREE_BYTES: usize = 448;
 
+/// The bytes of memory that a change has taken, and those that it has freed.
+pub(super) type Resized = (usize, usize);
+
 /// `cell` is that of the property that it reduces.
 #[derive(Clone, Debug)]
 pub(super) enum Reducer {
     Count(u64),
-    /// The cell, the state, and its result.
-    Statistic(usize, Summary, fn(&Summary) -> f64),
+    /// `SUM`, or `AVG` if it `is_mean`.
+    Sum {
+        cell: usize,
+        is_mean: bool,
+        count: u64,
+        sum: ExactSum,
+    },
+    /// `STDDEV` of a cell.
+    Deviation(usize, Spread),
     /// `MIN` or `MAX`, as it is stored.
     Extreme(SortKey, Option<Value>),
     Distinct {
@@ -54,6 +71,15 @@ pub(super) enum Reducer {
 }
 
 impl Reducer {
+    pub(super) fn sum(cell: usize, is_mean: bool) -> Reducer {
+        Reducer::Sum {
+            cell,
+            is_mean,
+            count: 0,
+            sum: ExactSum::default(),
+        }
+    }
+
     pub(super) fn distinct(cell: usize, is_listed: bool) -> Reducer {
         let result = if is_listed {
             Value::List(Vec::new())
@@ -95,67 +121,176 @@ impl Reducer {
         }
     }
 
-    /// Returns the bytes of memory that it has taken, and those that it has freed.
-    pub(super) fn add(&mut self, row: &Row, work: &mut Work) -> Result<(usize, usize), Error> {
+    #[inline]
+    pub(super) fn add(&mut self, row: &Row, work: &mut Work) -> Result<Resized, Error> {
         work.spend(2)?;
-        let mut read = |cell: usize, among: usize| {
-            let value = row.or_null(cell);
-            let bytes = value.memory_bytes();
-            work.spend(bytes as u64 / 16 + search_steps(among, bytes))
-                .map(|()| value)
-        };
-        let entry_bytes = |count: usize, value: &Value| {
-            value.memory_bytes() + if count == 1 { TREE_BYTES } else { ITEM_BYTES }
-        };
         match self {
             Reducer::Count(count) => *count += 1,
-            Reducer::Statistic(cell, summary, _) => {
-                if let Some(number) = read(*cell, 0)?.to_number() {
-                    summary.add(number);
+            Reducer::Sum {
+                cell, count, sum, ..
+            } => {
+                let value = row.or_null(*cell);
+                work.spend(value.memory_bytes() as u64 / 16)?;
+                if let Some(number) = value.to_number() {
+                    let before = sum.memory_bytes();
+                    sum.add(number);
+                    *count += 1;
+                    return Ok((sum.memory_bytes(), before));
                 }
             }
+            Reducer::Extreme(SortKey { cell, .. }, _)
+            | Reducer::Distinct { cell, .. }
+            | Reducer::Quantile { cell, .. } => {
+                let value = row.or_null(*cell);
+                return self.include(value, 1, work);
+            }
+            Reducer::Deviation(..) | Reducer::First { .. } | Reducer::Sample { .. } => {
+                return self.add_in_order(row, work);
+            }
+        }
+        Ok((0, 0))
+    }
+
+    /// Adds a value that so many rows have, to a reducer that keeps values in any order.
+    fn include(&mut self, value: &Value, times: u64, work: &mut Work) -> Result<Resized, Error> {
+        let entry_bytes = |count: usize, value: &Value| {
+            value.memory_bytes() + if count == 0 { TREE_BYTES } else { ITEM_BYTES }
+        };
+        match self {
             Reducer::Extreme(by, best) => {
                 let is_better = |new: &Value| {
+                    let order = |best| by.compare(new, best).then(new.compare_spelling(best));
                     new.number().is_some_and(|it| !it.is_nan())
-                        && best
-                            .as_ref()
-                            .is_none_or(|best| by.compare(new, best).is_lt())
+                        && best.as_ref().is_none_or(|best| order(best).is_lt())
                 };
-                if let Some(new) = read(by.cell, 0)?.to_numeral().filter(is_better) {
+                if let Some(new) = read(value, 0, work)?.to_numeral().filter(is_better) {
                     return Ok((
                         new.memory_bytes(),
                         best.replace(new).map_or(0, |it| it.memory_bytes()),
                     ));
                 }
             }
-            Reducer::Distinct { cell, values, .. } => {
-                let value = read(*cell, values.len())?;
-                if *value != Value::Null && values.insert(Ordered(value.clone())) {
-                    return Ok((entry_bytes(values.len(), value), 0));
-                }
+            Reducer::Distinct { values, .. } if *value != Value::Null => {
+                let new = Ordered(read(value, values.len(), work)?.clone());
+                let resized = match values.get(&new) {
+                    None => (entry_bytes(values.len(), value), 0),
+                    Some(old) if value.compare_spelling(&old.0).is_lt() => {
+                        (value.memory_bytes(), old.0.memory_bytes())
+                    }
+                    Some(_) => return Ok((0, 0)),
+                };
+                values.replace(new);
+                return Ok(resized);
             }
-            Reducer::Quantile {
-                cell,
-                counts,
-                total,
-                ..
-            } => {
-                if let Some(number) = read(*cell, counts.len())?.to_numeral() {
-                    let count = counts.entry(Ordered(number.clone())).or_default();
-                    (*count, *total) = (*count + 1, *total + 1);
-                    if *count == 1 {
-                        return Ok((entry_bytes(counts.len(), &number), 0));
+            Reducer::Quantile { counts, total, .. } => {
+                let Some(new) = read(value, counts.len(), work)?.to_numeral() else {
+                    return Ok((0, 0));
+                };
+                *total = total.saturating_add(times);
+                let (known, bytes) = (counts.len(), new.memory_bytes());
+                match counts.entry(Ordered(new.clone())) {
+                    Entry::Vacant(entry) => {
+                        entry.insert(times);
+                        return Ok((entry_bytes(known, &new), 0));
+                    }
+                    Entry::Occupied(entry) if new.compare_spelling(&entry.key().0).is_lt() => {
+                        let (old, count) = entry.remove_entry();
+                        counts.insert(Ordered(new), count.saturating_add(times));
+                        return Ok((bytes, old.0.memory_bytes()));
+                    }
+                    Entry::Occupied(mut entry) => {
+                        entry.insert(entry.get().saturating_add(times));
                     }
                 }
             }
+            _ => {}
+        }
+        Ok((0, 0))
+    }
+
+    /// Whether its rows can be reduced in parts, and in any order.
+    pub(super) fn can_merge(&self) -> bool {
+        !matches!(
+            self,
+            Reducer::Deviation(..) | Reducer::First { .. } | Reducer::Sample { .. }
+        )
+    }
+
+    /// Encodes the state of one that can merge. That of `COUNT` is a u64, and that of a sum its count u64 and its [`ExactSum`].
+    /// The others have the count u32 of their values, and each value with the number u64 of its rows.
+    pub(super) fn put_state(&self, out: &mut Vec<u8>) {
+        let mut put_values = |values: &mut dyn ExactSizeIterator<Item = (&Value, u64)>| {
+            Plain::put(&(values.len() as u32), out);
+            for (value, times) in values {
+                Plain::put(value, out);
+                Plain::put(&times, out);
+            }
+        };
+        match self {
+            Reducer::Count(count) => Plain::put(count, out),
+            Reducer::Sum { count, sum, .. } => {
+                Plain::put(count, out);
+                Plain::put(sum, out);
+            }
+            Reducer::Extreme(_, best) => put_values(&mut best.iter().map(|it| (it, 1))),
+            Reducer::Distinct { values, .. } => put_values(&mut values.iter().map(|it| (&it.0, 1))),
+            Reducer::Quantile { counts, .. } => {
+                put_values(&mut counts.iter().map(|(value, times)| (&value.0, *times)));
+            }
+            _ => unreachable!("it cannot merge"),
+        }
+    }
+
+    /// Adds the rows of an [encoded state](Reducer::put_state).
+    pub(super) fn merge(
+        &mut self,
+        state: &mut Fields<'_>,
+        work: &mut Work,
+    ) -> Result<Resized, Error> {
+        work.spend(10)?;
+        let mut add_count = |count: &mut u64| {
+            *count = count.saturating_add(state.read("count").map_err(invalid_part)?);
+            Ok::<_, Error>((0, 0))
+        };
+        match self {
+            Reducer::Count(count) => add_count(count),
+            Reducer::Sum { count, sum, .. } => {
+                add_count(count)?;
+                let before = sum.memory_bytes();
+                sum.merge(&state.read("sum").map_err(invalid_part)?);
+                Ok((sum.memory_bytes(), before))
+            }
+            _ if self.can_merge() => {
+                let mut change = 0;
+                for _ in 0..state.read::<u32>("values").map_err(invalid_part)? {
+                    let value: Value = state.read("value").map_err(invalid_part)?;
+                    let times = state.read("rows").map_err(invalid_part)?;
+                    let (added, freed) = self.include(&value, times, work)?;
+                    change += added.cast_signed() - freed.cast_signed();
+                }
+                Ok((change.max(0).unsigned_abs(), change.min(0).unsigned_abs()))
+            }
+            _ => Err(invalid_part(DecodeError::Value("reducer"))),
+        }
+    }
+
+    /// Adds a row to one that cannot merge.
+    fn add_in_order(&mut self, row: &Row, work: &mut Work) -> Result<Resized, Error> {
+        let mut read = |cell: usize| read(row.or_null(cell), 0, work);
+        match self {
+            Reducer::Deviation(cell, spread) => {
+                if let Some(number) = read(*cell)?.to_number() {
+                    spread.add(number);
+                }
+            }
             Reducer::First { cell, by, best } => {
-                let key = by.map_or(Ok(&Value::Null), |by| read(by.cell, 0))?;
+                let key = by.map_or(Ok(&Value::Null), |by| read(by.cell))?;
                 if (best.as_ref())
                     .is_none_or(|best| by.is_some_and(|by| by.compare(key, &best.0).is_lt()))
                 {
                     let bytes =
                         |pair: &(Value, Value)| pair.0.memory_bytes() + pair.1.memory_bytes();
-                    let new = Box::new((key.clone(), read(*cell, 0)?.clone()));
+                    let new = Box::new((key.clone(), read(*cell)?.clone()));
                     return Ok((bytes(&new), best.replace(new).as_deref().map_or(0, bytes)));
                 }
             }
@@ -165,7 +300,7 @@ impl Reducer {
                 seen,
                 values,
             } => {
-                let value = read(*cell, 0)?;
+                let value = read(*cell)?;
                 if *value == Value::Null {
                     return Ok((0, 0));
                 }
@@ -180,6 +315,7 @@ impl Reducer {
                     ));
                 }
             }
+            _ => unreachable!("it can merge"),
         }
         Ok((0, 0))
     }
@@ -189,7 +325,14 @@ impl Reducer {
         work.spend(10)?;
         Ok(Some(match self {
             Reducer::Count(count) => Value::Number(*count as f64),
-            Reducer::Statistic(_, summary, result) => Value::Number(result(summary)),
+            Reducer::Sum {
+                is_mean: true,
+                count,
+                sum,
+                ..
+            } => Value::Number(sum.rounded() / (*count).max(1) as f64),
+            Reducer::Sum { sum, .. } => Value::Number(sum.rounded()),
+            Reducer::Deviation(_, spread) => Value::Number(spread.deviation()),
             Reducer::Extreme(_, best) => best.take().unwrap_or(Value::Number(0.0)),
             Reducer::Distinct { values, result, .. } => {
                 match (values.pop_first(), result) {
@@ -215,7 +358,7 @@ impl Reducer {
                 if *passed == 0 || (*passed as f64) < *fraction * *total as f64 {
                     *result = number;
                 }
-                *passed += count;
+                *passed = passed.saturating_add(count);
                 return Ok(None);
             }
             Reducer::First { best, .. } => best.take().map_or(Value::Null, |best| best.1),
@@ -224,32 +367,32 @@ impl Reducer {
     }
 }
 
-/// What `SUM`, `AVG` and `STDDEV` need to know of their numbers.
+/// Spends the steps to read a value, and to find its place among so many.
+fn read<'v>(value: &'v Value, among: usize, work: &mut Work) -> Result<&'v Value, Error> {
+    let bytes = value.memory_bytes();
+    work.spend(bytes as u64 / 16 + search_steps(among, bytes))
+        .map(|()| value)
+}
+
+/// What `STDDEV` needs to know of its numbers.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Summary {
+pub(super) struct Spread {
     count: f64,
-    sum: f64,
     mean: f64,
     /// The sum of the squared differences from the mean, by Welford's method.
     squares: f64,
 }
 
-impl Summary {
-    /// The result of the reducer with that name in upper case. `STDDEV` is that of a sample.
-    pub(super) fn by_name(name: &[u8]) -> Option<fn(&Summary) -> f64> {
-        Some(match name {
-            b"SUM" => |it| it.sum,
-            b"AVG" => |it| it.sum / it.count.max(1.0),
-            b"STDDEV" => |it| libm::sqrt(it.squares / (it.count - 1.0).max(1.0)),
-            _ => return None,
-        })
-    }
-
+impl Spread {
     fn add(&mut self, number: f64) {
         self.count += 1.0;
-        self.sum += number;
         let difference = number - self.mean;
         self.mean += difference / self.count;
         self.squares += difference * (number - self.mean);
+    }
+
+    /// That of a sample.
+    fn deviation(&self) -> f64 {
+        libm::sqrt(self.squares / (self.count - 1.0).max(1.0))
     }
 }

@@ -2,13 +2,16 @@
 
 use std::cmp::Ordering;
 
+use base::field::DecodeError;
+
 use crate::content::Fields;
-use crate::{Error, Value};
+use crate::expression::ROW_STEPS_MAX;
+use crate::{Error, Value, Work};
 
 /// About what the allocator and a collection add to each item.
 pub(super) const ITEM_BYTES: usize = 32;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Row {
     /// A missing property is `None`, or beyond the end.
     pub(super) cells: Vec<Option<Value>>,
@@ -25,20 +28,58 @@ impl Row {
         self.get(cell).unwrap_or(&Value::Null)
     }
 
-    pub(super) fn set(&mut self, cell: usize, value: Option<Value>) {
-        if let Some(old) = self.cells.get_mut(cell) {
-            *old = value;
-        } else {
-            self.cells.reserve(cell + 1 - self.cells.len());
-            self.cells.resize_with(cell, || None);
-            self.cells.push(value);
+    pub(super) fn cell_mut(&mut self, cell: usize) -> &mut Option<Value> {
+        if cell >= self.cells.len() {
+            self.cells.resize_with(cell + 1, || None);
         }
+        &mut self.cells[cell]
+    }
+
+    pub(super) fn set(&mut self, cell: usize, value: Option<Value>) {
+        *self.cell_mut(cell) = value;
+    }
+
+    pub(super) fn compare(&self, other: &Row, keys: &[SortKey]) -> Ordering {
+        (keys.iter())
+            .map(|key| key.compare(self.or_null(key.cell), other.or_null(key.cell)))
+            .find(|order| order.is_ne())
+            .unwrap_or(Ordering::Equal)
+    }
+
+    /// The steps to find its place among so many rows.
+    pub(super) fn sort_steps(&self, keys: &[SortKey], count: usize) -> u64 {
+        let each = keys.iter().map(|key| self.or_null(key.cell));
+        each.map(|value| search_steps(count, value.memory_bytes()))
+            .sum()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
         let cells = (0..self.cells.capacity()).map(|cell| self.or_null(cell).memory_bytes());
         ITEM_BYTES + cells.sum::<usize>() + fields_bytes(&self.rest)
     }
+}
+
+/// Does the work for one row, within [`ROW_STEPS_MAX`].
+#[inline]
+pub(super) fn within_row_steps(
+    work: &mut Work,
+    run: impl FnOnce(&mut Work) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let allowed = work.left().min(ROW_STEPS_MAX);
+    let mut row_work = Work::within(allowed);
+    let result = run(&mut row_work);
+    work.spend(allowed - row_work.left())?;
+    match result {
+        Err(Error::OutOfWork) if work.left() > 0 => Err(Error::Invalid(format!(
+            "A row of an aggregation may take at most {ROW_STEPS_MAX} steps: use simpler expressions or shorter values"
+        ))),
+        result => result,
+    }
+}
+
+/// The error for bytes that do not fit the plan.
+pub(super) fn invalid_part(_: DecodeError) -> Error {
+    Error::Invalid("A shard has returned an invalid row".into())
 }
 
 pub(super) fn fields_bytes(fields: &Fields) -> usize {

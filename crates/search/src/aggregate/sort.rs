@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::ops::Range;
 
-use super::row::{Drained, Memory, Row, SortKey, ordered, search_steps};
+use super::row::{Drained, Memory, Row, SortKey, ordered};
 use crate::{Error, Work};
 
 #[allow(clippy::vec_box, reason = "a growing vector must have little to copy")]
@@ -28,22 +28,11 @@ struct Entry<'p> {
 
 impl Ord for Entry<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.keys.iter())
-            .map(|key| key.compare(self.row.or_null(key.cell), other.row.or_null(key.cell)))
-            .find(|order| order.is_ne())
-            .unwrap_or(self.arrival.cmp(&other.arrival))
+        (self.row.compare(&other.row, self.keys)).then(self.arrival.cmp(&other.arrival))
     }
 }
 
 ordered!(Entry<'_>);
-
-impl Entry<'_> {
-    fn sift_steps(&self, count: usize) -> u64 {
-        let each = self.keys.iter().map(|key| self.row.or_null(key.cell));
-        each.map(|value| search_steps(count, value.memory_bytes()))
-            .sum()
-    }
-}
 
 impl<'p> Sorter<'p> {
     pub(super) fn new(keys: &'p [SortKey], wanted: Range<usize>) -> Sorter<'p> {
@@ -70,7 +59,7 @@ impl<'p> Sorter<'p> {
             arrival: self.added,
             bytes,
         };
-        work.spend(entry.sift_steps(self.heap.len()))?;
+        work.spend(entry.row.sort_steps(self.keys, self.heap.len()))?;
         if self.heap.len() < self.wanted.end {
             self.heap.push(Box::new(entry));
         } else if let Some(mut last) = self.heap.peek_mut().filter(|last| entry < ***last) {
@@ -84,7 +73,7 @@ impl<'p> Sorter<'p> {
 
     pub(super) fn drain(&mut self, memory: &mut Memory, work: &mut Work) -> Result<Drained, Error> {
         if let Some(last) = self.heap.pop() {
-            work.spend(2 * last.sift_steps(self.heap.len()))?;
+            work.spend(2 * last.row.sort_steps(self.keys, self.heap.len()))?;
             match self.wanted.contains(&self.heap.len()) {
                 true => self.reversed.push(last),
                 false => memory.release(last.bytes),

@@ -15,7 +15,7 @@ use crate::{OwnedBytes, Value};
 pub type Cells = Vec<(u16, Value)>;
 
 /// An encoded [`Found`]: the total u64, the count u32 of the hits, a record for each, [`Packed::unpacked_bytes`], and for
-/// [rows](Packed::of_rows) a list of their names. The record of a row has its key, and then the position and the value of each cell.
+/// [rows](Packed::of_rows) a list of their names, then any [`Combined`]. The record of a row has its key, and then the position and the value of each cell.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Packed {
     /// See [`Found::total`].
@@ -26,6 +26,31 @@ pub struct Packed {
     records: Vec<u8>,
     /// For rows, the names of their cells.
     names: Option<Vec<Vec<u8>>>,
+    /// For rows, if they come from a [`Combiner`](crate::aggregate::Combiner).
+    pub(crate) combined: Option<Combined>,
+}
+
+/// What stands for the matches that have no row.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Combined {
+    /// See [`Piece::Outranked`].
+    pub(crate) outranked: u64,
+    /// A record for each [`Piece::Group`].
+    pub(crate) groups: Vec<u8>,
+}
+
+base::layout!(Combined {
+    outranked,
+    groups: OwnedBytes
+});
+
+/// Stands for matches that a shard has reduced.
+#[derive(Clone, Copy, Debug)]
+pub enum Piece<'p> {
+    /// A partial group of the first `GROUPBY`.
+    Group(&'p [u8]),
+    /// So many rows have reached the first `SORTBY`, and cannot be among those that it wants.
+    Outranked(u64),
 }
 
 /// A hit of which only the key and the named fields are needed.
@@ -113,6 +138,27 @@ impl Packed {
         self.count as usize
     }
 
+    /// The number of the matches that its hits and pieces stand for.
+    pub fn covered(&self) -> u64 {
+        match self.combined {
+            Some(_) => self.total,
+            None => self.count.into(),
+        }
+    }
+
+    /// What stands for the matches that have no row. It must not be continued after an error.
+    pub fn pieces(&self) -> impl Iterator<Item = Decoded<Piece<'_>>> {
+        self.combined
+            .iter()
+            .flat_map(|Combined { outranked, groups }| {
+                let mut records = Fields(groups);
+                let groups = std::iter::from_fn(move || {
+                    (!records.rest().is_empty()).then(|| records.read("group").map(Piece::Group))
+                });
+                groups.chain((*outranked > 0).then_some(Ok(Piece::Outranked(*outranked))))
+            })
+    }
+
     /// Decodes the hits in their order.
     pub fn hits(&self) -> impl Iterator<Item = Decoded<Hit>> {
         let mut records = Fields(&self.records);
@@ -147,6 +193,7 @@ impl Layout<'_, Packed> for Plain {
         out.extend_from_slice(&packed.records);
         Plain::put(&packed.unpacked_bytes, out);
         Optional::<List<OwnedBytes>>::put(&packed.names, out);
+        Optional::<Plain>::put(&packed.combined, out);
     }
 
     fn read(fields: &mut Fields<'_>, _: &'static str) -> Decoded<Packed> {
@@ -159,6 +206,7 @@ impl Layout<'_, Packed> for Plain {
             records: records[..records.len() - fields.rest().len()].to_vec(),
             unpacked_bytes: Appended::<Plain>::read(fields, "unpacked_bytes")?,
             names: Optional::<List<OwnedBytes>>::read(fields, "names")?,
+            combined: Optional::<Plain>::read(fields, "combined")?,
         })
     }
 }

@@ -7,6 +7,7 @@ use roaring::RoaringBitmap;
 
 use super::batch::Batch;
 use super::document::{self, Document};
+use super::matched::Match;
 use super::packed::Cells;
 use super::plan::{Plan, Target};
 use super::preload::Wanted;
@@ -14,9 +15,7 @@ use super::rank::{Best, Rank, SortKey};
 use super::scoring::Scoring;
 use super::store::{Change, SEEK_STEPS, Store};
 use super::terms::CHECK_STEPS;
-use super::{
-    Cutoff, DocumentId, Hit, Order, RETIRED_BYTES_MAX, ReadText, Selection, Statistics, unordered,
-};
+use super::{Cutoff, DocumentId, Hit, Order, RETIRED_BYTES_MAX, ReadText, Selection, Statistics};
 use crate::content::{Fields, Projection};
 use crate::schema::{FieldId, FieldKind};
 use crate::value::rounding_error;
@@ -145,11 +144,7 @@ impl<'a> Run<'a> {
         work: &mut Work,
     ) -> Result<(u64, Vec<(Rank<'a>, DocumentId)>), Error> {
         let (store, query) = (self.store, self.selection.query);
-        let universe = store.universe(query.keys.as_deref(), work)?;
-        let mut matches = store.select(&self.plan, universe, work)?;
-        if !matches.is_disjoint(expired) {
-            *matches.to_mut() -= expired;
-        }
+        let matches = store.matches(&self.plan, query, expired, work)?;
         let mut rank =
             |id, work: &mut Work| self.rank(&store.documents[id], yielding, read_text, work);
         let mut ranked = Vec::new();
@@ -423,17 +418,9 @@ impl<'a> Run<'a> {
         id: FieldId,
         work: &mut Work,
     ) -> Result<Option<Value>, Error> {
-        let value = match self.store.field(id).map(|it| &it.kind) {
-            _ if document.lacks(id) => None,
-            Some(FieldKind::Numeric) => {
-                (document.numbers(id).next()).map(|it| match document.numeral(id) {
-                    [] => Value::Number(unordered(it)),
-                    text => Value::Numeral(unordered(it), text.into()),
-                })
-            }
-            _ => (document.sort_text(id, &self.store.lexicon)).map(|it| Value::Text(it.to_vec())),
-        };
-        work.spend(CHECK_STEPS + value.as_ref().map_or(0, Value::memory_bytes) as u64 / 16)?;
+        let (store, mut value) = (self.store, None);
+        work.spend(CHECK_STEPS)?;
+        Match { store, document }.read(id, &mut value, work)?;
         Ok(value)
     }
 

@@ -16,6 +16,7 @@ use super::proximity::Places;
 use super::store::{SEEK_STEPS, Store};
 use super::terms::{CHECK_STEPS, Terms};
 use super::{DocumentId, geo};
+use crate::query::Query;
 use crate::schema::FieldId;
 use crate::{Error, Work};
 
@@ -30,12 +31,24 @@ const FIRST_CAP: u64 = 64;
 const BROAD: u64 = u64::MAX / 2;
 
 impl Store {
-    /// The documents of these keys, or all.
-    pub(super) fn universe(
-        &self,
-        keys: Option<&[Vec<u8>]>,
+    /// The documents that match the plan of a query, and have not expired.
+    pub(super) fn matches<'a>(
+        &'a self,
+        plan: &Plan<'a>,
+        query: &Query,
+        expired: &RoaringBitmap,
         work: &mut Work,
-    ) -> Result<Ids<'_>, Error> {
+    ) -> Result<Ids<'a>, Error> {
+        let universe = self.universe(query.keys.as_deref(), work)?;
+        let mut matches = self.select(plan, universe, work)?;
+        if !matches.is_disjoint(expired) {
+            *matches.to_mut() -= expired;
+        }
+        Ok(matches)
+    }
+
+    /// The documents of these keys, or all.
+    fn universe(&self, keys: Option<&[Vec<u8>]>, work: &mut Work) -> Result<Ids<'_>, Error> {
         let Some(keys) = keys else {
             return Ok(Cow::Borrowed(&self.live));
         };
@@ -45,7 +58,7 @@ impl Store {
     }
 
     /// Those of the candidates that match.
-    pub(super) fn select<'a>(
+    fn select<'a>(
         &'a self,
         plan: &Plan<'a>,
         within: Ids<'a>,
