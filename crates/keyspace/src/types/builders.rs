@@ -57,6 +57,7 @@ impl Batch {
     }
 
     /// Adds a key to the filter. Returns whether it may have been there.
+    #[inline]
     fn note(&mut self, key: &[u8]) -> bool {
         let hash = self.hasher.hash(key);
         let mut was_there = true;
@@ -69,6 +70,7 @@ impl Batch {
 
     /// Appends a field or member, and counts it as `step` elements: the caller appends the others, of about `more_bytes`. Returns false,
     /// and appends nothing, for a duplicate or if the batch is full.
+    #[inline]
     fn push_key(&mut self, key: &[u8], step: usize, more_bytes: usize) -> bool {
         let encoded = Encoded::of(key);
         if self.run.len() + key.len() + more_bytes > BATCH_BYTES_MAX

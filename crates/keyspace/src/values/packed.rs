@@ -122,6 +122,7 @@ pub(crate) struct Encoded<'e> {
 }
 
 impl<'e> Encoded<'e> {
+    #[inline]
     pub(crate) fn of(bytes: &'e [u8]) -> Encoded<'e> {
         match number_of(bytes) {
             Some(number) => Encoded::of_number(number),
@@ -160,6 +161,7 @@ impl<'e> Encoded<'e> {
         }
     }
 
+    #[inline]
     fn of_string(bytes: &[u8]) -> Encoded<'_> {
         let mut head = [0; 9];
         let head_len = if bytes.len() <= SHORT_STRING_BYTES {
@@ -197,7 +199,19 @@ impl<'e> Encoded<'e> {
     }
 
     /// Appends the element.
+    #[inline]
     pub(crate) fn push(&self, out: &mut Vec<u8>) {
+        if self.head_len > 1 {
+            return self.push_long(out);
+        }
+        // The content has at most `SHORT_STRING_BYTES`, so the tail is one byte too.
+        out.reserve(self.content.len() + 2);
+        out.push(self.head[0]);
+        out.extend_from_slice(self.content);
+        out.push(self.content.len() as u8 + 1);
+    }
+
+    fn push_long(&self, out: &mut Vec<u8>) {
         self.push_body(out);
         push_tail(self.body_len(), out);
     }
