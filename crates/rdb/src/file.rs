@@ -13,8 +13,11 @@
 //! Values are found, not read: what they hold is copied as it stands. The input is never read ahead, so after the
 //! checksum it stands at the first byte that follows the file.
 
+mod buffered;
+
 use std::io::{self, ErrorKind, Read};
 
+pub use self::buffered::BufferedEntry;
 use crate::crc64;
 use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};

@@ -2,6 +2,7 @@
 
 use crate::Corrupt;
 use crate::payload::{VERSION_VALKEY, VERSION_WRITTEN};
+use crate::reader::COMPRESSED;
 
 macro_rules! forms {
     ($($(#[$doc:meta])* $form:ident = $number:literal,)*) => {
@@ -12,6 +13,7 @@ macro_rules! forms {
         }
 
         impl Form {
+            #[inline]
             pub(crate) fn of_number(number: u8) -> Result<Form, Corrupt> {
                 match number {
                     $($number => Ok(Form::$form),)*
@@ -82,6 +84,11 @@ impl Form {
             _ => VERSION_WRITTEN,
         }
     }
+}
+
+/// Whether a value is a string that is not compressed, so that reading it takes no more than a copy.
+pub fn is_plain_string(value: &[u8]) -> bool {
+    matches!(*value, [kind, first, ..] if kind == Form::String as u8 && first != COMPRESSED)
 }
 
 /// Whether a value is a hash in an encoding that has expiry times for fields.

@@ -32,11 +32,11 @@ mod tagged;
 mod value;
 mod writer;
 
-pub use file::{Entry, File, FileError, Part};
+pub use file::{BufferedEntry, Entry, File, FileError, Part};
 pub use file_writer::FileWriter;
 pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
-pub use form::has_field_ttls;
+pub use form::{has_field_ttls, is_plain_string};
 pub use libraries::{read_libraries, write_libraries};
 pub use overflow::{Medium, Overflow};
 pub use pack::Element;

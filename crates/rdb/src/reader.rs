@@ -53,6 +53,7 @@ impl<'b> Reader<'b> {
         }
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, len: usize) -> Result<&'b [u8], Corrupt> {
         self.rest.split_off(..len).ok_or(CUT_SHORT)
     }
@@ -63,6 +64,7 @@ impl<'b> Reader<'b> {
         Ok(*array)
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self) -> Result<u8, Corrupt> {
         self.array().map(|[byte]| byte)
     }
@@ -98,7 +100,51 @@ impl<'b> Reader<'b> {
     }
 
     /// A string; it borrows unless it was written in another way.
+    #[inline]
     pub fn string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
+        match self.short_string() {
+            Some(string) => Ok(Cow::Borrowed(string)),
+            None => self.any_string(),
+        }
+    }
+
+    /// A complete string of less than 16 KiB that is written as it is. Otherwise nothing is read.
+    #[inline]
+    fn short_string(&mut self) -> Option<&'b [u8]> {
+        let (len, rest) = match self.rest {
+            [len @ 0..0x40, rest @ ..] => (usize::from(*len), rest),
+            [high @ 0x40..0x80, low, rest @ ..] => {
+                (usize::from(high & 0x3f) << 8 | usize::from(*low), rest)
+            }
+            _ => return None,
+        };
+        let (string, rest) = rest.split_at_checked(len)?;
+        self.rest = rest;
+        Some(string)
+    }
+
+    /// Passes a string without decoding it.
+    #[inline]
+    pub(crate) fn skip_string(&mut self) -> Result<(), Corrupt> {
+        if self.short_string().is_some() {
+            return Ok(());
+        }
+        let len = match self.byte()? {
+            NUMBER_8 => 1,
+            NUMBER_16 => 2,
+            NUMBER_32 => 4,
+            COMPRESSED => {
+                let first = self.byte()?;
+                let packed = self.size_after(first)?;
+                self.length()?;
+                packed
+            }
+            first => self.size_after(first)?,
+        };
+        self.take(len).map(drop)
+    }
+
+    fn any_string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
         let number = match self.byte()? {
             NUMBER_8 => self.number::<1>()?,
             NUMBER_16 => self.number::<2>()?,

@@ -143,7 +143,7 @@ impl Body<'_> {
 }
 
 /// Visits the elements of a run; whether there was one.
-fn visit_run(run: Pack<'_>, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<bool, Corrupt> {
+fn visit_run(run: Pack<'_>, visit: &mut impl FnMut(&[u8]) -> Visited) -> Result<bool, Corrupt> {
     let mut digits = itoa::Buffer::new();
     let mut found = false;
     for element in run {
@@ -161,7 +161,7 @@ impl List<'_> {
     ///
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
-    pub fn for_each(mut self, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
+    pub fn for_each(mut self, visit: &mut impl FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
         let parts = match self.0.form {
             Form::ListZiplist => 1,
             _ => self.0.rest.length()?,
@@ -200,7 +200,7 @@ impl Set<'_> {
     ///
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
-    pub fn for_each(mut self, visit: &mut dyn FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
+    pub fn for_each(mut self, visit: &mut impl FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
         let found = if self.0.form == Form::Set {
             let count = self.0.rest.length()?;
             for _ in 0..count {
@@ -224,15 +224,15 @@ const FIELD_EXPIRES_AT_MAX: u64 = (1 << 48) - 1;
 
 const BAD_EXPIRY: Corrupt = Corrupt("the expiry time of a hash field is out of range");
 
-/// Visits a field, its value, and its expiry time in Unix milliseconds.
-type VisitField<'v> = dyn FnMut(&[u8], &[u8], Option<u64>) -> Visited + 'v;
-
 impl Hash<'_> {
-    /// Visits all fields, each with its value and its expiry time, which is from 1 to 2^48 - 1 and may have passed.
+    /// Visits all fields, each with its value and its expiry time in Unix milliseconds, which is from 1 to 2^48 - 1 and may have passed.
     ///
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
-    pub fn for_each(mut self, visit: &mut VisitField<'_>) -> Result<(), Corrupt> {
+    pub fn for_each(
+        mut self,
+        visit: &mut impl FnMut(&[u8], &[u8], Option<u64>) -> Visited,
+    ) -> Result<(), Corrupt> {
         let earliest = match self.0.form {
             Form::HashExpiring | Form::HashListpackExpiring => {
                 u64::from_le_bytes(self.0.rest.array()?)
@@ -256,7 +256,11 @@ impl Hash<'_> {
         self.0.finish(found)
     }
 
-    fn table(&mut self, earliest: u64, visit: &mut VisitField<'_>) -> Visited {
+    fn table(
+        &mut self,
+        earliest: u64,
+        visit: &mut impl FnMut(&[u8], &[u8], Option<u64>) -> Visited,
+    ) -> Visited {
         for _ in 0..self.0.rest.length()? {
             let mut expires_at = None;
             if self.0.form == Form::HashExpiring {
@@ -276,7 +280,7 @@ impl Hash<'_> {
         Ok(())
     }
 
-    fn packed(&mut self, visit: &mut VisitField<'_>) -> Visited {
+    fn packed(&mut self, visit: &mut impl FnMut(&[u8], &[u8], Option<u64>) -> Visited) -> Visited {
         let run = self.0.rest.string()?;
         let mut elements = self.0.pack(&run)?;
         let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -307,7 +311,10 @@ impl SortedSet<'_> {
     ///
     /// # Errors
     /// They are malformed, there is none, or `visit` refuses one.
-    pub fn for_each(mut self, visit: &mut dyn FnMut(&[u8], f64) -> Visited) -> Result<(), Corrupt> {
+    pub fn for_each(
+        mut self,
+        visit: &mut impl FnMut(&[u8], f64) -> Visited,
+    ) -> Result<(), Corrupt> {
         let mut found = false;
         let mut visit = |member: &[u8], score: f64| {
             found = true;

@@ -1,5 +1,7 @@
 //! Dump files are read entry by entry, and whatever is wrong with one is noticed.
 
+use std::io::BufReader;
+
 use rdb::{File, FileError, Part};
 
 use crate::samples::all_samples as samples;
@@ -170,6 +172,57 @@ fn the_header_decides_what_the_disputed_bytes_mean() {
     assert_eq!(value(b"REDIS0012", redis).unwrap(), expected);
     let error = value(b"VALKEY080", b"\x18\x01k").unwrap_err();
     assert_eq!(error.to_string(), "after 10 bytes: unsupported RDB type 24");
+}
+
+/// Describes all parts, or the error. Also returns how many entries came from the buffer.
+fn describe(bytes: &[u8], buffer_bytes: usize) -> (Result<Vec<String>, String>, usize) {
+    let (mut parts, mut buffered) = (Vec::new(), 0);
+    let mut read = || {
+        let mut input = BufReader::with_capacity(buffer_bytes, bytes);
+        let mut file = File::open(&mut input)?;
+        loop {
+            file.visit_buffered(|it| {
+                let mut payload = Vec::new();
+                it.write_payload(&mut payload);
+                assert_eq!(payload.len(), it.payload_bytes());
+                let value = rdb::open(&payload).ok();
+                parts.push(format!("{:?}", (it.db, &it.key, it.expires_at, value)));
+                buffered += 1;
+                buffered % 3 != 0
+            });
+            parts.push(match file.next_part()? {
+                Some(Part::Entry(it)) => {
+                    format!("{:?}", (it.db, it.key, it.expires_at, it.value.ok()))
+                }
+                Some(other) => format!("{other:?}"),
+                None => return Ok::<_, FileError>(()),
+            });
+        }
+    };
+    let result = read().map_err(|error| error.to_string());
+    (result.map(|()| parts), buffered)
+}
+
+#[test]
+fn buffered_entries_are_those_that_are_read_otherwise() {
+    let keydb = file(
+        b"\x00\x01a\x01v\xfe\x02\xf8\x07\xf9\x05\x02\x01s\x01\x01m\xfa\x14keydb-subexpire-when\x011\x00\x01b\x01v",
+    );
+    let plain = |bytes: &[u8]| describe(bytes, 0).0;
+    assert!(plain(&keydb).unwrap()[2].starts_with("MemberTtls(2, [115])"));
+    for whole in [whole(), keydb] {
+        assert!(describe(&whole, whole.len()).1 >= 3);
+        for buffer_bytes in (1..100).chain([whole.len()]) {
+            assert_eq!(describe(&whole, buffer_bytes).0, plain(&whole));
+        }
+        for at in 9..whole.len() {
+            let mut damaged = whole.clone();
+            damaged[at] ^= 1 << (at % 8);
+            for bytes in [&damaged, &whole[..at]] {
+                assert_eq!(describe(bytes, whole.len()).0, plain(bytes), "byte {at}");
+            }
+        }
+    }
 }
 
 #[test]
