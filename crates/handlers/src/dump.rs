@@ -28,7 +28,10 @@ const RESTORE: Spec = Spec {
     summary: "Creates a key from a DUMP payload of Piccolo, Redis or Valkey.",
     complexity: "O(N), N being the size of the value; O(N*log(N)) for sorted sets",
     syntax: "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-    cost: Cost::Of(|args, _, _| args[3].len() * cost::LOADED),
+    cost: Cost::Of(|args, _, _| match rdb::is_plain_string(args[3]) {
+        true => args[3].len(),
+        false => args[3].len() * cost::LOADED,
+    }),
     growth: Growth::Unknown,
     unpredicted: |_, _, _, _| usize::MAX,
     traits: Traits::UNRESERVED,
