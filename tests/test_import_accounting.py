@@ -17,6 +17,7 @@ from support.importing import imports
 from support.node import run
 from support.preload import build_library
 from support.sizes import FULL
+from support.waiting import wait_until
 from test_import_sources import aof
 
 HOUR = 3600
@@ -240,8 +241,32 @@ def test_a_batch_that_is_split_after_it_was_applied_is_not_repeated(node):
 
 
 def test_a_key_that_a_client_has_taken_was_stored(node):
+    node.client().config_set("maxmemory", "1gb", "maxmemory-policy", "allkeys-lru")
     with answering(node, [b"EXISTS"], b":0\r\n") as relay:
         assert report_of(dump(string("job")), relay, "--replace")["keys"] == 1
+    assert node.client().info("commandstats")["cmdstat_exists"]["calls"] == 1
+
+
+def test_without_eviction_only_keys_that_may_have_expired_are_checked(node):
+    keys = [string(f"key:{number}", ttl=number % 2 * HOUR) for number in range(30_000)]
+    keys.insert(20_000, fields("gone", -HOUR))
+    report, stats = report_of(dump(*keys), node, "--replace"), node.client().info("stats")
+    assert (report["keys"], report["expired"]) == (30_000, 1)
+    assert (stats["keyspace_hits"], stats["keyspace_misses"]) == (0, 1)
+
+
+def test_evictions_under_a_limit_that_came_and_went_are_counted(node):
+    client = node.client()
+
+    def evict():
+        if client.dbsize() == 600:
+            client.config_set("maxmemory", "3mb", "maxmemory-policy", "allkeys-lru")
+            wait_until(lambda: client.info("memory")["used_memory"] <= 3 << 20, "keys are evicted")
+            client.config_set("maxmemory", 0)
+
+    with answering(node, [b"INFO", b"memory"], before=evict) as relay:
+        report = report_of(dump(*(string(f"key:{number}", "x" * 10_000) for number in range(600))), relay, code=3)
+    assert report["keys"] == client.dbsize() < 600
 
 
 @pytest.mark.parametrize("older", [0, 200])

@@ -107,11 +107,13 @@ def test_clients_get_loading_and_no_node_joins_until_the_load_is_over(make_node,
 
 @pytest.mark.parametrize(("appendonly", "stop"), [("no", SIGKILL), ("yes", SIGKILL), ("yes", SIGTERM)])
 def test_an_interrupted_load_begins_again(make_redis, serve, data, appendonly, stop):
+    # An RDB file loads several times faster.
+    count = MANY if appendonly == "yes" else 3 * MANY
     if appendonly == "yes":
-        write_aof(data / "appendonlydir", *(f"INCR key:{number}" for number in range(MANY)))
+        write_aof(data / "appendonlydir", *(f"INCR key:{number}" for number in range(count)))
     else:
         old = make_redis()
-        old.client().eval(f"for n = 0, {MANY - 1} do redis.call('incr', 'key:' .. n) end", 0)
+        old.client().eval(f"for n = 0, {count - 1} do redis.call('incr', 'key:' .. n) end", 0)
         shutil.copy(old.save(), data)
     port = free_port()
     options = ("--port", port, "--dir", data, "--appendonly", appendonly, "--maxmemory", "1gb")
@@ -132,7 +134,7 @@ def test_an_interrupted_load_begins_again(make_redis, serve, data, appendonly, s
     (data / "away").rename(file)
     serve(*options)
     new = client(port)
-    assert new.dbsize() == MANY and set(new.mget(f"key:{number}" for number in range(MANY))) == {"1"}
+    assert new.dbsize() == count and set(new.mget(f"key:{number}" for number in range(count))) == {"1"}
     assert new.config_get("maxmemory") == {"maxmemory": str(1 << 30)}
 
 

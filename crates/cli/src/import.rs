@@ -1,6 +1,6 @@
 //! `piccolo import`: moves the data of a Redis or Valkey, or of its files, into a running cluster.
 //!
-//! A server or an RDB file is copied key by key (`source`, `worker`): one thread reads and hands out bounded pieces of
+//! A server or an RDB file is copied key by key (`source`, `entries`, `worker`): one thread reads and hands out bounded pieces of
 //! work, and a few others restore the keys that the target lacks. Nothing needs to be remembered between runs.
 //!
 //! Commands cannot be repeated like that. An AOF (`aof`) and `--follow` (`follow`) therefore go through `replay` and
@@ -24,6 +24,7 @@ mod databases;
 mod description;
 mod directories;
 mod dumps;
+mod entries;
 pub(crate) mod extras;
 mod files;
 mod follow;

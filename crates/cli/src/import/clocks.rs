@@ -44,6 +44,11 @@ impl Clocks {
         now_millis().saturating_add_signed(self.target_ahead_millis.min(0))
     }
 
+    /// The later of the two times.
+    pub(super) fn later_now(self) -> u64 {
+        now_millis().saturating_add_signed(self.target_ahead_millis.max(0))
+    }
+
     /// Whether that time has passed on the target, and clearly not here.
     pub(super) fn is_early(self, expires_at: u64) -> bool {
         let now = now_millis();

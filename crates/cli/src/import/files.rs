@@ -58,7 +58,7 @@ pub(super) struct Part {
 
 impl Part {
     /// Its uncompressed content from the start.
-    pub(super) fn read(&self) -> Result<impl BufRead + '_> {
+    pub(super) fn read(&self) -> Result<BufReader<impl Read + '_>> {
         Ok(BufReader::with_capacity(
             BUFFER_BYTES,
             content(&self.file)?.take(self.bytes),
@@ -215,6 +215,10 @@ impl Files {
                     rdb::Part::SearchIndexes(indexes) => self.indexes.join(indexes),
                     _ => {}
                 }
+                rdb.visit_buffered(|entry| {
+                    self.databases.extend(Db::among(Db::COUNT_MAX, entry.db));
+                    true
+                });
             }
             if let Some(bytes) = definitions {
                 self.indexes.definitions =

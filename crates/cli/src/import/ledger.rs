@@ -1,12 +1,14 @@
 //! The keys that a copy has left in the target, and the final check that they are still there.
 //!
-//! An `OK` to `RESTORE` does not prove that: the target may evict the key, or take it for expired.
+//! An `OK` to `RESTORE` does not prove that: the target may evict the key, or take it for expired. The check leaves out the keys to
+//! which neither can have happened.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write};
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, Result, anyhow};
+use base::varint;
 use resp::Value;
 use tempfile::SpooledTempFile;
 
@@ -22,36 +24,57 @@ use crate::tally::Tally;
 
 /// A larger ledger goes to a temporary file, if one can be created.
 const MEMORY_BYTES: usize = 256 << 10;
-/// The limits of one pipeline of the check.
-const PAGE_KEYS: usize = 10_000;
-const PAGE_BYTES: usize = 1 << 20;
+/// One pipeline of the check takes whole blocks until they have this size.
+const PAGE_BYTES: usize = 256 << 10;
 
 const EVICTED: &str = "keys that the target evicted (see maxmemory), or that a client deleted";
 const NO_FILE: &str = "cannot use a temporary file (see TMPDIR)";
 
-/// Stored as its numbers and the key's length, in 8 bytes each, and then the key.
-pub(super) struct Record {
+/// Stored as varints of its database, of `ends_at` plus 1 (wrapping), of `bytes` and of the key's length, and then the key.
+pub(super) struct Record<'k> {
     pub(super) db: u64,
     /// When the key disappears, by [`Clocks::now`].
     pub(super) ends_at: u64,
     /// The size of the restored payload; 0 if the target had the key already.
     pub(super) bytes: u64,
-    pub(super) key: Vec<u8>,
+    pub(super) key: &'k [u8],
 }
 
-impl Record {
-    fn read(input: &mut impl Read) -> io::Result<Record> {
-        let mut head = [[0; 8]; 4];
-        input.read_exact(head.as_flattened_mut())?;
-        let [db, ends_at, bytes, length] = head.map(u64::from_le_bytes);
-        let mut key = vec![0; length as usize];
-        input.read_exact(&mut key)?;
-        Ok(Record {
-            db,
-            ends_at,
-            bytes,
-            key,
+impl<'k> Record<'k> {
+    fn take(input: &mut &'k [u8]) -> Option<Record<'k>> {
+        let mut number = || varint::take(input).ok();
+        Some(Record {
+            db: number()?,
+            ends_at: number()?.wrapping_sub(1),
+            bytes: number()?,
+            key: varint::take_bytes(input).ok()?,
         })
+    }
+}
+
+/// A block of the ledger: the records of one piece of work. Stored as `first_end` and its length, in 8 bytes each, and then the records.
+pub(super) struct Records {
+    encoded: Vec<u8>,
+    /// The earliest [`Record::ends_at`].
+    first_end: u64,
+}
+
+impl Default for Records {
+    fn default() -> Records {
+        Records {
+            encoded: Vec::new(),
+            first_end: u64::MAX,
+        }
+    }
+}
+
+impl Records {
+    pub(super) fn push(&mut self, record: &Record<'_>) {
+        for number in [record.db, record.ends_at.wrapping_add(1), record.bytes] {
+            varint::put(&mut self.encoded, number);
+        }
+        varint::put_bytes(&mut self.encoded, record.key);
+        self.first_end = self.first_end.min(record.ends_at);
     }
 }
 
@@ -64,12 +87,13 @@ impl Ledger {
         Ledger(BufWriter::new(SpooledTempFile::new(limit)))
     }
 
-    pub(super) fn extend(&mut self, records: impl Iterator<Item = Record>) -> Result<()> {
-        for it in records {
-            let head = [it.db, it.ends_at, it.bytes, it.key.len() as u64].map(u64::to_le_bytes);
-            self.0.write_all(head.as_flattened()).context(NO_FILE)?;
-            self.0.write_all(&it.key).context(NO_FILE)?;
-        }
+    /// Leaves `records` empty.
+    pub(super) fn append(&mut self, records: &mut Records) -> Result<()> {
+        let head = [records.first_end, records.encoded.len() as u64].map(u64::to_le_bytes);
+        self.0.write_all(head.as_flattened()).context(NO_FILE)?;
+        self.0.write_all(&records.encoded).context(NO_FILE)?;
+        records.encoded.clear();
+        records.first_end = u64::MAX;
         Ok(())
     }
 
@@ -86,15 +110,17 @@ impl Ledger {
         let stop = AtomicBool::new(false);
         let mut link = Link::new(target, &stop)?;
         let clocks = Clocks::compare(&mut link)?;
+        let may_evict = !evictions.are_ruled_out()?;
         self.0.rewind().context(NO_FILE)?;
         let mut input = BufReader::new(self.0.get_mut());
         let (mut status, mut checked) = (Status::every(PLAIN_INTERVAL), 0);
-        loop {
-            let page = read_page(&mut input).context(NO_FILE)?;
-            if page.is_empty() {
-                return Ok(());
-            }
-            for (db, records) in page {
+        while !input.fill_buf().context(NO_FILE)?.is_empty() {
+            let horizon = match may_evict {
+                true => u64::MAX,
+                false => clocks.later_now().saturating_add(TOLERANCE_MILLIS),
+            };
+            let page = read_page(&mut input, horizon).context(NO_FILE)?;
+            for (db, records) in by_database(&page, horizon).context(NO_FILE)? {
                 let replies = exist(&mut link, &stop, db, &records)?;
                 checked += records.len() as u64;
                 if replies.iter().all(|it| *it == Value::Integer(1)) {
@@ -106,26 +132,46 @@ impl Ledger {
                     if evicted.has_new_keys
                         || record.bytes == 0 && evicted.count != Some(0)
                         || clocks.is_early(record.ends_at)
-                        || is_due(record, clocks) && reply == Value::Integer(0)
+                        || is_due(record.ends_at, clocks) && reply == Value::Integer(0)
                     {
                         recount(record, &reply, clocks, tally);
                     }
                 }
+                status.show(&format!("checking: {} keys", thousands(checked)));
             }
-            status.show(&format!("checking: {} keys", thousands(checked)));
         }
+        Ok(())
     }
 }
 
-/// The next records, by database.
-fn read_page(input: &mut impl BufRead) -> io::Result<BTreeMap<u64, Vec<Record>>> {
-    let (mut page, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Record>>::new(), 0, 0);
-    while keys < PAGE_KEYS && bytes < PAGE_BYTES && !input.fill_buf()?.is_empty() {
-        let record = Record::read(input)?;
-        (keys, bytes) = (keys + 1, bytes + record.key.len());
-        page.entry(record.db).or_default().push(record);
+/// The records of the next blocks that have a key which ends by `horizon`.
+fn read_page(input: &mut BufReader<impl Read + Seek>, horizon: u64) -> io::Result<Vec<u8>> {
+    let mut page = Vec::new();
+    while page.len() < PAGE_BYTES && !input.fill_buf()?.is_empty() {
+        let mut head = [[0; 8]; 2];
+        input.read_exact(head.as_flattened_mut())?;
+        let [first_end, length] = head.map(u64::from_le_bytes);
+        if first_end > horizon {
+            input.seek_relative(length.cast_signed())?;
+            continue;
+        }
+        let start = page.len();
+        page.resize(start + length as usize, 0);
+        input.read_exact(&mut page[start..])?;
     }
     Ok(page)
+}
+
+/// The records of a page that end by `horizon`; `None` if it is damaged.
+fn by_database(mut page: &[u8], horizon: u64) -> Option<BTreeMap<u64, Vec<Record<'_>>>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    while !page.is_empty() {
+        let record = Record::take(&mut page)?;
+        if record.ends_at <= horizon {
+            all.entry(record.db).or_default().push(record);
+        }
+    }
+    Some(all)
 }
 
 /// The replies to `EXISTS`, of which none is a retryable error.
@@ -133,9 +179,9 @@ fn exist(
     link: &mut Link<'_>,
     stop: &AtomicBool,
     db: u64,
-    records: &[Record],
+    records: &[Record<'_>],
 ) -> Result<Vec<Value>> {
-    let keys = Vec::from_iter(records.iter().map(|it| &it.key[..]));
+    let keys = Vec::from_iter(records.iter().map(|it| it.key));
     let mut patience = Patience::new(stop);
     loop {
         let replies = presence::exist(link, db, &keys)?;
@@ -150,25 +196,25 @@ fn exist(
     }
 }
 
-fn is_due(record: &Record, clocks: Clocks) -> bool {
-    record.ends_at <= clocks.now() + TOLERANCE_MILLIS
+fn is_due(ends_at: u64, clocks: Clocks) -> bool {
+    ends_at <= clocks.now() + TOLERANCE_MILLIS
 }
 
-fn recount(record: &Record, reply: &Value, clocks: Clocks, tally: &mut Tally) {
+fn recount(record: &Record<'_>, reply: &Value, clocks: Clocks, tally: &mut Tally) {
     if let Value::Error(text) = reply {
         let reason = format!("possibly keys that cannot be checked ({text})");
-        tally.refuse(&reason, &record.key);
+        tally.refuse(&reason, record.key);
     } else if *reply == Value::Integer(0) {
         match record.bytes {
-            0 => tally.present.remove(&record.key),
+            0 => tally.present.remove(record.key),
             bytes => (tally.keys, tally.bytes) = (tally.keys - 1, tally.bytes - bytes),
         }
         if clocks.is_early(record.ends_at) {
-            tally.refuse(EARLY_KEYS, &record.key);
-        } else if is_due(record, clocks) {
+            tally.refuse(EARLY_KEYS, record.key);
+        } else if is_due(record.ends_at, clocks) {
             tally.expired += 1;
         } else {
-            tally.refuse(EVICTED, &record.key);
+            tally.refuse(EVICTED, record.key);
         }
     }
 }

@@ -138,6 +138,11 @@ impl<'s> Evictions<'s> {
         Ok(memory.is_none_or(|it| it.maxmemory > 0 && it.policy != "noeviction"))
     }
 
+    /// Whether the target has evicted nothing so far, and could not at the start or now.
+    pub(super) fn are_ruled_out(&mut self) -> Result<bool> {
+        Ok(!self.could_evict && !self.are_possible()? && self.so_far()?.count == Some(0))
+    }
+
     pub(super) fn so_far(&mut self) -> Result<Evicted> {
         let moves = |all: &[Counters]| Vec::from_iter(all.iter().map(|it| it.moves));
         if let (Some(now), Some(start)) = (self.counters()?, &self.start)

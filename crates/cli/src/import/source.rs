@@ -10,9 +10,10 @@ use std::sync::mpsc::{Sender, SyncSender};
 
 use anyhow::{Context, Result, bail};
 use platform::temporary::{self, TemporaryFile};
-use rdb::{File, Overflow, Part};
+use rdb::{File, Part};
 use resp::Value;
 
+use super::entries::{Entries, Entry};
 use super::extras::Extras;
 use super::files::Files;
 use super::indexes::{self, Listing};
@@ -27,6 +28,8 @@ use crate::url::{Scheme, Url};
 pub(super) const PIECE_KEYS: usize = 500;
 pub(super) const PIECE_BYTES: usize = 1 << 20;
 pub(super) const SCALE_MAX: usize = 4;
+/// Takes the place of [`PIECE_KEYS`] for a file, where the size of a piece is known. Small keys then outweigh the cost of a request.
+const FILE_PIECE_KEYS: usize = 1000;
 
 /// A list or stream that takes more than this fraction of the memory limit goes to a temporary file.
 const OVERFLOW_DIVISOR: u64 = 32;
@@ -46,7 +49,7 @@ pub(crate) enum Work {
         keys: Vec<Vec<u8>>,
     },
     /// Keys with their values.
-    Entries { db: u64, entries: Vec<Entry> },
+    Entries { db: u64, entries: Entries },
     /// A library of functions.
     Functions { name: Vec<u8>, code: Vec<u8> },
 }
@@ -60,22 +63,17 @@ impl Work {
                 db: *db,
                 keys: vec![keys.remove(0)],
             }),
-            Work::Entries { db, entries } if entries.len() > 1 => Some(Work::Entries {
-                db: *db,
-                entries: vec![entries.remove(0)],
-            }),
+            Work::Entries { db, entries } if entries.len() > 1 => {
+                let mut first = Entries::default();
+                entries.take(1).for_each(|entry| first.push(entry));
+                Some(Work::Entries {
+                    db: *db,
+                    entries: first,
+                })
+            }
             _ => None,
         }
     }
-}
-
-/// A key with its value, as a file has them.
-pub(crate) struct Entry {
-    pub(crate) key: Vec<u8>,
-    /// In Unix milliseconds.
-    pub(crate) expires_at: Option<u64>,
-    pub(crate) value: Vec<u8>,
-    pub(crate) overflow: Overflow,
 }
 
 /// See the module.
@@ -425,72 +423,103 @@ pub(super) fn read_entries(
     let Some(part) = files.parts.iter().find(|part| part.rdb_bytes > 0) else {
         return Ok(());
     };
-    let mut file = File::open(part.read()?)?;
+    let mut input = part.read()?;
+    let mut file = File::open(&mut input)?;
     keep_long_values(&mut file);
     file.keep_only_tags(super::types::is_known);
-    // An export is in the order of the slots, and changes the database at nearly every key.
-    let (mut pending, mut keys, mut bytes) = (BTreeMap::<u64, Vec<Entry>>::new(), 0, 0);
-    let mut size = factor();
-    while let Some(part) = file.next_part()? {
-        let entry = match part {
-            Part::Entry(entry) if files.only_db.is_some_and(|db| db != entry.db) => continue,
-            Part::Entry(entry) => entry,
-            Part::Functions(code) => {
+    let is_wanted = |db| files.only_db.is_none_or(|only| only == db);
+    let mut pending = Pending::new(factor());
+    loop {
+        if pending.is_full() {
+            let full = std::mem::replace(&mut pending, Pending::new(factor()));
+            if !full.hand_out(file.offset(), take)? {
+                return Ok(());
+            }
+        }
+        file.visit_buffered(|entry| {
+            if is_wanted(entry.db) {
+                (pending.add(entry.db, entry.payload_bytes())).push_buffered(entry);
+            }
+            !pending.is_full()
+        });
+        if pending.is_full() {
+            continue;
+        }
+        match file.next_part()? {
+            None => return pending.hand_out(file.offset(), take).map(drop),
+            Some(Part::Entry(entry)) if !is_wanted(entry.db) => {}
+            Some(Part::Entry(entry)) => match entry.value {
+                Ok(mut payload) => {
+                    rdb::seal(&mut payload, rdb::VERSION_READ);
+                    let bytes = entry.value_bytes as usize + rdb::FOOTER_BYTES;
+                    pending.add(entry.db, bytes).push(Entry {
+                        key: &entry.key,
+                        expires_at: entry.expires_at,
+                        payload: payload.into(),
+                        overflow: entry.overflow,
+                    });
+                }
+                Err(foreign) => _ = take(Piece::Skipped(&foreign.to_string(), &entry.key), 0)?,
+            },
+            Some(Part::Functions(code)) => {
                 let name = library_name(&code).to_vec();
                 if !take(Piece::Work(Work::Functions { name, code }), file.offset())? {
                     return Ok(());
                 }
-                continue;
             }
-            Part::MemberTtls(_, key) => {
-                take(Piece::Skipped(MEMBER_TTLS, &key), 0)?;
-                continue;
-            }
+            Some(Part::MemberTtls(_, key)) => _ = take(Piece::Skipped(MEMBER_TTLS, &key), 0)?,
             // `files` has them.
-            Part::SearchIndexes(_) => continue,
-            Part::Module(name) => {
-                take(
-                    Piece::Skipped("what modules keep beside the keys", name.as_bytes()),
-                    0,
-                )?;
-                continue;
-            }
-        };
-        let value = match entry.value {
-            Ok(value) => value,
-            Err(foreign) => {
-                take(Piece::Skipped(&foreign.to_string(), &entry.key), 0)?;
-                continue;
-            }
-        };
-        (keys, bytes) = (keys + 1, bytes + entry.value_bytes as usize);
-        pending.entry(entry.db).or_default().push(Entry {
-            key: entry.key,
-            expires_at: entry.expires_at,
-            value,
-            overflow: entry.overflow,
-        });
-        if keys == size * PIECE_KEYS || bytes > size * PIECE_BYTES {
-            (keys, bytes, size) = (0, 0, factor());
-            if !take_all(std::mem::take(&mut pending), file.offset(), take)? {
-                return Ok(());
+            Some(Part::SearchIndexes(_)) => {}
+            Some(Part::Module(name)) => {
+                let reason = "what modules keep beside the keys";
+                take(Piece::Skipped(reason, name.as_bytes()), 0)?;
             }
         }
     }
-    take_all(pending, file.offset(), take).map(drop)
 }
 
-fn take_all(
-    by_database: BTreeMap<u64, Vec<Entry>>,
-    read: u64,
-    take: &mut dyn FnMut(Piece<'_>, u64) -> Result<bool>,
-) -> Result<bool> {
-    for (db, entries) in by_database {
-        if !take(Piece::Work(Work::Entries { db, entries }), read)? {
-            return Ok(false);
+/// The entries of a file that are not handed out yet.
+struct Pending {
+    /// An export is in the order of the slots, and changes the database at nearly every key.
+    by_database: BTreeMap<u64, Entries>,
+    keys: usize,
+    payload_bytes: usize,
+    factor: usize,
+}
+
+impl Pending {
+    fn new(factor: usize) -> Pending {
+        Pending {
+            by_database: BTreeMap::new(),
+            keys: 0,
+            payload_bytes: 0,
+            factor,
         }
     }
-    Ok(true)
+
+    /// Counts a key, and returns the entries that the caller adds it to.
+    fn add(&mut self, db: u64, payload_bytes: usize) -> &mut Entries {
+        self.keys += 1;
+        self.payload_bytes += payload_bytes;
+        self.by_database.entry(db).or_default()
+    }
+
+    fn is_full(&self) -> bool {
+        self.keys >= self.factor * FILE_PIECE_KEYS || self.payload_bytes > self.factor * PIECE_BYTES
+    }
+
+    fn hand_out(
+        self,
+        read: u64,
+        take: &mut dyn FnMut(Piece<'_>, u64) -> Result<bool>,
+    ) -> Result<bool> {
+        for (db, entries) in self.by_database {
+            if !take(Piece::Work(Work::Entries { db, entries }), read)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 }
 
 /// The name that a library has in its first line: `#!lua name=NAME`.

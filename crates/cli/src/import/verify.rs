@@ -546,8 +546,9 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
             source::Piece::Work(source::Work::Functions { code, .. }) => {
                 libraries.insert(code);
             }
-            source::Piece::Work(source::Work::Entries { db, entries }) => {
-                let keys: Vec<_> = entries.iter().map(|entry| entry.key.clone()).collect();
+            source::Piece::Work(source::Work::Entries { db, mut entries }) => {
+                let entries = Vec::from_iter(entries.take_all());
+                let keys: Vec<_> = entries.iter().map(|entry| entry.key.to_vec()).collect();
                 let start = Instant::now();
                 let found = match db < db_count {
                     true => reader.read(db, &keys, false)?.found,
@@ -555,15 +556,17 @@ pub(super) fn file(files: &Files, target: &Target) -> Result<Comparison> {
                 };
                 let slack = start.elapsed().as_millis() as u64;
                 for (entry, theirs) in entries.into_iter().zip(found) {
+                    let mut value = entry.payload.into_owned();
+                    value.truncate(value.len() - rdb::FOOTER_BYTES);
                     let ours = Found {
                         expires_at: entry.expires_at,
-                        value: Some(entry.value),
+                        value: Some(value),
                         overflow: entry.overflow,
                     };
                     extra = extra.saturating_sub(theirs.is_some().into());
                     comparison.keys += 1;
                     if let Some(difference) = difference(Some(&ours), theirs.as_ref(), slack) {
-                        comparison.add(difference, &entry.key);
+                        comparison.add(difference, entry.key);
                     }
                 }
                 status.show(&format!("comparing: {} keys", thousands(comparison.keys)));

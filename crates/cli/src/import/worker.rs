@@ -1,5 +1,6 @@
 //! Restores keys, piece by piece.
 
+use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use std::sync::{Arc, Mutex};
@@ -12,7 +13,7 @@ use resp::Value;
 use resp::client::request;
 
 use super::clocks::{self, Clocks, EARLY_FIELDS};
-use super::ledger::{Ledger, Record};
+use super::ledger::{Ledger, Record, Records};
 use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
 use super::split::is_large;
 use super::staging::{Setback, Staging};
@@ -31,6 +32,8 @@ const FIRST_FETCHED_KEYS: usize = 16;
 const FETCHED_KEYS_MAX: usize = SCALE_MAX * PIECE_KEYS;
 /// A RESTORE takes at most this much besides its key and its payload.
 const REQUEST_BYTES: usize = 96;
+/// A larger buffer of requests is freed after use.
+const KEPT_REQUEST_BYTES: usize = 2 * PIECE_BYTES;
 /// How often loading a large value may start.
 const STAGING_ATTEMPTS: usize = 5;
 
@@ -46,10 +49,10 @@ enum Expiry {
 
 /// A key and the payload of its value.
 #[derive(Clone)]
-struct Item {
-    key: Vec<u8>,
+struct Item<'i> {
+    key: &'i [u8],
     expiry: Expiry,
-    payload: Vec<u8>,
+    payload: Cow<'i, [u8]>,
     overflow: Overflow,
     /// It may have been restored already.
     in_doubt: bool,
@@ -72,7 +75,9 @@ pub(super) struct Worker<'s> {
     databases: u64,
     clocks: Clocks,
     /// For the ledger: the keys of the current piece that the target has.
-    records: Vec<Record>,
+    records: Records,
+    /// The buffer of the last pipeline, whose pages the next one reuses.
+    requests: Vec<u8>,
 }
 
 /// What becomes of a refusal.
@@ -107,7 +112,8 @@ impl<'s> Worker<'s> {
         Ok(Worker {
             databases: databases::count(&mut link)?,
             clocks: Clocks::compare(&mut link)?,
-            records: Vec::new(),
+            records: Records::default(),
+            requests: Vec::new(),
             target: link,
             address: target,
             sources,
@@ -139,7 +145,7 @@ impl<'s> Worker<'s> {
             for work in first.into_iter().chain([work]) {
                 let (start, mut tally) = (Instant::now(), Tally::default());
                 self.take(work, &mut tally)?;
-                lock(ledger).extend(self.records.drain(..))?;
+                lock(ledger).append(&mut self.records)?;
                 if tally.keys > 0 {
                     let (keys, bytes) = (tally.keys as usize, tally.bytes as usize);
                     let was_full = keys >= PIECE_KEYS / 2 || keys > 1 && bytes >= PIECE_BYTES / 2;
@@ -157,32 +163,26 @@ impl<'s> Worker<'s> {
                 keys.iter()
                     .for_each(|key| tally.refuse(databases::warn_of_missing(self.databases), key));
             }
-            Work::Entries { db, entries } if db >= self.databases => {
-                let keys = entries.iter().map(|entry| &entry.key);
+            Work::Entries { db, mut entries } if db >= self.databases => {
+                let keys = entries.take_all().map(|entry| entry.key);
                 keys.for_each(|key| tally.refuse(databases::warn_of_missing(self.databases), key));
             }
-            Work::Names {
-                server,
-                db,
-                mut keys,
-            } => {
-                while !keys.is_empty() {
-                    let rest = keys.split_off(self.fetched.min(keys.len()));
-                    let items = self.fetch(server, db, std::mem::replace(&mut keys, rest), tally);
+            Work::Names { server, db, keys } => {
+                let mut rest = &keys[..];
+                while !rest.is_empty() {
+                    let keys;
+                    (keys, rest) = rest.split_at(self.fetched.min(rest.len()));
+                    let items = self.fetch(server, db, keys, tally);
                     self.restore(db, Side::Source.of(items)?, tally)?;
                 }
             }
-            Work::Entries { db, entries } => {
-                let items = entries.into_iter().map(|entry| {
-                    let mut payload = entry.value;
-                    rdb::seal(&mut payload, rdb::VERSION_READ);
-                    Item {
-                        key: entry.key,
-                        expiry: entry.expires_at.map_or(Expiry::Never, Expiry::At),
-                        overflow: entry.overflow,
-                        payload,
-                        in_doubt: false,
-                    }
+            Work::Entries { db, mut entries } => {
+                let items = entries.take_all().map(|entry| Item {
+                    key: entry.key,
+                    expiry: entry.expires_at.map_or(Expiry::Never, Expiry::At),
+                    overflow: entry.overflow,
+                    payload: entry.payload,
+                    in_doubt: false,
                 });
                 self.restore(db, items.collect(), tally)?;
             }
@@ -242,54 +242,49 @@ impl<'s> Worker<'s> {
     }
 
     /// Takes out those whose keys the target has.
-    fn take_present(&mut self, db: u64, items: &mut Vec<Item>) -> Result<Vec<Item>> {
-        let keys = Vec::from_iter(items.iter().map(|item| &item.key[..]));
+    fn take_present<'i>(&mut self, db: u64, items: &mut Vec<Item<'i>>) -> Result<Vec<Item<'i>>> {
+        let keys = Vec::from_iter(items.iter().map(|item| item.key));
         let mut replies = presence::exist(&mut self.target, db, &keys)?.into_iter();
-        let is_present = |_: &mut Item| replies.next() == Some(Value::Integer(1));
+        let is_present = |_: &mut Item<'i>| replies.next() == Some(Value::Integer(1));
         Ok(items.extract_if(.., is_present).collect())
     }
 
     /// Counts keys that the target has, and reports those that it has in another state.
-    fn compare(&mut self, db: u64, items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+    fn compare(&mut self, db: u64, items: Vec<Item<'_>>, tally: &mut Tally) -> Result<()> {
         if items.is_empty() {
             return Ok(());
         }
-        let records = Vec::from_iter(
-            items
-                .iter()
-                .map(|it| it.record(db, it.key.clone(), 0, self.clocks)),
-        );
+        let records = Vec::from_iter(items.iter().map(|it| it.record(db, 0, self.clocks)));
         let (keys, ours): (Vec<_>, Vec<_>) = items.into_iter().map(Item::into_found).unzip();
         let differences = self.reader()?.differences(db, &keys, &ours)?;
         for (record, difference) in records.into_iter().zip(differences) {
-            tally.present.add(&record.key);
+            tally.present.add(record.key);
             match difference.filter(|it| *it != MISSING) {
-                Some(difference) => tally.refuse(&skipped("keys", difference), &record.key),
-                None => self.records.push(record),
+                Some(difference) => tally.refuse(&skipped("keys", difference), record.key),
+                None => self.records.push(&record),
             }
         }
         Ok(())
     }
 
-    /// Counts a key that the target has accepted, and takes its name out of `item`.
-    fn note_stored(&mut self, db: u64, item: &mut Item, tally: &mut Tally) {
-        let key = std::mem::take(&mut item.key);
-        let record = item.record(db, key, item.size_bytes(), self.clocks);
+    /// Counts a key that the target has accepted.
+    fn note_stored(&mut self, db: u64, item: &Item<'_>, tally: &mut Tally) {
+        let record = item.record(db, item.size_bytes(), self.clocks);
         if self.clocks.has_early_fields(item.value()) && !self.clocks.is_early(record.ends_at) {
-            tally.refuse(EARLY_FIELDS, &record.key);
+            tally.refuse(EARLY_FIELDS, record.key);
         }
         tally.add_key(item.size_bytes());
-        self.records.push(record);
+        self.records.push(&record);
     }
 
     /// Asks the source for values; those that are gone meanwhile, or cannot be taken, are left out.
-    fn fetch(
+    fn fetch<'i>(
         &mut self,
         server: usize,
         db: u64,
-        keys: Vec<Vec<u8>>,
+        keys: &'i [Vec<u8>],
         tally: &mut Tally,
-    ) -> Result<Vec<Item>> {
+    ) -> Result<Vec<Item<'i>>> {
         self.source.take_if(|(connected, _)| *connected != server);
         let (_, source) = match &mut self.source {
             Some(source) => source,
@@ -307,7 +302,7 @@ impl<'s> Worker<'s> {
         let now = Instant::now();
         let (mut items, mut fetched) = (Vec::new(), 0);
         let (replies, _) = replies.as_chunks_mut::<2>();
-        for (key, [ttl, value]) in keys.into_iter().zip(replies) {
+        for (key, [ttl, value]) in keys.iter().zip(replies) {
             let payload = match value {
                 Value::Bulk(payload) => std::mem::take(payload),
                 Value::Error(text) => bail!(refused("the source", "DUMP", text)),
@@ -324,13 +319,13 @@ impl<'s> Worker<'s> {
             };
             match rdb::adopt(payload)? {
                 Ok(payload) => items.push(Item {
-                    overflow: overflows.remove(&key).unwrap_or_default(),
+                    overflow: overflows.remove(key).unwrap_or_default(),
                     key,
                     expiry,
-                    payload,
+                    payload: payload.into(),
                     in_doubt: false,
                 }),
-                Err(foreign) => tally.refuse(&foreign.to_string(), &key),
+                Err(foreign) => tally.refuse(&foreign.to_string(), key),
             }
         }
         let average = fetched / items.len().max(1) + 1;
@@ -343,14 +338,14 @@ impl<'s> Worker<'s> {
     }
 
     /// Loads a large value in pieces; false if the key exists and stays.
-    fn stage(&mut self, db: u64, item: &Item) -> Result<Result<bool, Setback>> {
+    fn stage(&mut self, db: u64, item: &Item<'_>) -> Result<Result<bool, Setback>> {
         let expiry = || match item.ttl()? {
             (at, true) => Some(("PEXPIREAT", at)),
             (ttl, false) => Some(("PEXPIRE", ttl)),
         };
         let clocks = self.clocks;
         for _ in (0..STAGING_ATTEMPTS).take_while(|_| !item.has_expired(clocks)) {
-            let staging = Staging::new(&mut self.target, self.stop, db, &item.key, self.replace);
+            let staging = Staging::new(&mut self.target, self.stop, db, item.key, self.replace);
             match staging.load(item.value(), &item.overflow, expiry)? {
                 Err(Setback::Disturbed) => {}
                 outcome => return Ok(outcome),
@@ -358,7 +353,7 @@ impl<'s> Worker<'s> {
             // The reply to the rename may have been lost.
             if !self.replace
                 && matches!(
-                    self.target.call(db, &[b"EXISTS", &item.key]),
+                    self.target.call(db, &[b"EXISTS", item.key]),
                     Ok(Value::Integer(1))
                 )
             {
@@ -369,46 +364,51 @@ impl<'s> Worker<'s> {
     }
 
     /// Removes and reports the items whose types this version lacks.
-    fn keep_storable(items: &mut Vec<Item>, tally: &mut Tally) {
+    fn keep_storable(items: &mut Vec<Item<'_>>, tally: &mut Tally) {
         items.retain(|item| {
             let foreign = TypeTag::of(item.value()).and_then(super::types::refusal);
-            let refused = foreign.map(|it| tally.refuse(&it.to_string(), &item.key));
+            let refused = foreign.map(|it| tally.refuse(&it.to_string(), item.key));
             refused.is_none()
         });
     }
 
     /// Restores keys, those that are not taken again and again.
-    fn restore(&mut self, db: u64, mut items: Vec<Item>, tally: &mut Tally) -> Result<()> {
+    fn restore(&mut self, db: u64, mut items: Vec<Item<'_>>, tally: &mut Tally) -> Result<()> {
         Self::keep_storable(&mut items, tally);
         let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
         if !self.replace {
             present = self.take_present(db, &mut items)?;
         }
-        for mut item in
+        for item in
             Vec::from_iter(items.extract_if(.., |item| is_large(item.value(), &item.overflow)))
         {
             match self.stage(db, &item)? {
-                Ok(true) => self.note_stored(db, &mut item, tally),
+                Ok(true) => self.note_stored(db, &item, tally),
                 Ok(false) => present.push(item),
                 Err(_) if item.ends_at(self.clocks) <= self.clocks.now() => tally.expired += 1,
                 // RESTORE needs other permissions, and may cross `maxmemory`.
                 Err(setback) if item.can_go_at_once() => {
-                    let key = shown(&item.key);
+                    let key = shown(item.key);
                     progress::note(&format!(
                         "warning: sending {key} at once, because its pieces were {setback}"
                     ));
                     items.push(item.into_whole()?);
                 }
-                Err(setback) => tally.refuse(&setback.to_string(), &item.key),
+                Err(setback) => tally.refuse(&setback.to_string(), item.key),
             }
         }
         while !items.is_empty() {
-            let size = |item: &Item| item.key.len() + item.payload.len() + REQUEST_BYTES;
-            let mut bytes = Vec::with_capacity(items.iter().map(size).sum());
+            let size = |item: &Item<'_>| item.key.len() + item.payload.len() + REQUEST_BYTES;
+            let mut bytes = std::mem::take(&mut self.requests);
+            bytes.clear();
+            bytes.reserve_exact(items.iter().map(size).sum());
             let count = items.len();
             items.retain(|item| item.request(self.replace, self.clocks, &mut bytes));
             tally.expired += (count - items.len()) as u64;
             let answers = self.target.ask(db, &bytes, items.len())?;
+            if bytes.capacity() <= KEPT_REQUEST_BYTES {
+                self.requests = bytes;
+            }
             let (before, mut last) = (items.len(), None);
             let mut replies = answers.replies.into_iter();
             let mut fatal = None;
@@ -436,7 +436,7 @@ impl<'s> Worker<'s> {
                         return true;
                     }
                     Verdict::Never => fatal = Some(text),
-                    Verdict::NotThis => tally.refuse(&format!("refused with {text}"), &item.key),
+                    Verdict::NotThis => tally.refuse(&format!("refused with {text}"), item.key),
                 }
                 false
             });
@@ -458,7 +458,7 @@ fn skipped(what: &str, difference: &str) -> String {
     format!("{what} that already exist, with {difference} (--replace overwrites them)")
 }
 
-impl Item {
+impl<'i> Item<'i> {
     fn into_found(self) -> (Vec<u8>, Found) {
         let expires_at = match self.expiry {
             Expiry::Never => None,
@@ -474,7 +474,7 @@ impl Item {
             value,
             overflow: self.overflow,
         };
-        (self.key, found)
+        (self.key.to_vec(), found)
     }
 
     fn size_bytes(&self) -> usize {
@@ -488,10 +488,11 @@ impl Item {
     }
 
     /// Moves its overflow into the payload.
-    fn into_whole(mut self) -> Result<Item> {
+    fn into_whole(mut self) -> Result<Item<'i>> {
         if !self.overflow.is_empty() {
-            self.payload = std::mem::take(&mut self.overflow).join(self.value())?;
-            rdb::seal(&mut self.payload, rdb::VERSION_READ);
+            let mut payload = std::mem::take(&mut self.overflow).join(self.value())?;
+            rdb::seal(&mut payload, rdb::VERSION_READ);
+            self.payload = payload.into();
         }
         Ok(self)
     }
@@ -521,12 +522,12 @@ impl Item {
         clocks::end_of(expires_at, self.value())
     }
 
-    fn record(&self, db: u64, key: Vec<u8>, bytes: usize, clocks: Clocks) -> Record {
+    fn record(&self, db: u64, bytes: usize, clocks: Clocks) -> Record<'i> {
         Record {
             db,
             ends_at: self.ends_at(clocks),
             bytes: bytes as u64,
-            key,
+            key: self.key,
         }
     }
 
@@ -543,10 +544,7 @@ impl Item {
         }
         let mut digits = core::fmt::NumBuffer::new();
         let ttl = ttl.format_into(&mut digits).as_bytes();
-        let (mut args, mut len) = (
-            [&b"RESTORE"[..], &self.key, ttl, &self.payload, b"", b""],
-            4,
-        );
+        let (mut args, mut len) = ([&b"RESTORE"[..], self.key, ttl, &self.payload, b"", b""], 4);
         for (option, is_set) in [("ABSTTL", is_absolute), ("REPLACE", replace)] {
             args[len] = option.as_bytes();
             len += usize::from(is_set);
