@@ -167,7 +167,9 @@ def peak_memory(source, node):
 def test_memory_is_flat(kind, make_redis, make_node, tmp_path):
     # A slow sync during one of the imports would enlarge its requests.
     node, peaks = make_node(storage__fsync="never").start(), []
-    for keys in (1_000_000, 10_000_000) if FULL else (10_000, 100_000):
+    # The import of a smaller RDB file could end before its memory is sampled.
+    least = 1_000_000 if FULL else 50_000 if kind == "rdb.gz" else 10_000
+    for keys in (least, 10 * least):
         source = tmp_path / f"data.{kind}"
         chunks = (range(start, start + 10_000) for start in range(0, keys, 10_000))
         if kind == "server":

@@ -108,7 +108,7 @@ def test_clients_get_loading_and_no_node_joins_until_the_load_is_over(make_node,
 @pytest.mark.parametrize(("appendonly", "stop"), [("no", SIGKILL), ("yes", SIGKILL), ("yes", SIGTERM)])
 def test_an_interrupted_load_begins_again(make_redis, serve, data, appendonly, stop):
     # An RDB file loads several times faster.
-    count = MANY if appendonly == "yes" else 3 * MANY
+    count = MANY if appendonly == "yes" else 8 * MANY
     if appendonly == "yes":
         write_aof(data / "appendonlydir", *(f"INCR key:{number}" for number in range(count)))
     else:

@@ -25,7 +25,7 @@ use crate::tally::Tally;
 /// A larger ledger goes to a temporary file, if one can be created.
 const MEMORY_BYTES: usize = 256 << 10;
 /// One pipeline of the check takes whole blocks until they have this size.
-const PAGE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 128 << 10;
 
 const EVICTED: &str = "keys that the target evicted (see maxmemory), or that a client deleted";
 const NO_FILE: &str = "cannot use a temporary file (see TMPDIR)";

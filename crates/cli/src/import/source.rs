@@ -438,7 +438,8 @@ pub(super) fn read_entries(
         }
         file.visit_buffered(|entry| {
             if is_wanted(entry.db) {
-                (pending.add(entry.db, entry.payload_bytes())).push_buffered(entry);
+                let bytes = entry.key.len() + entry.payload_bytes();
+                pending.add(entry.db, bytes).push_buffered(entry);
             }
             !pending.is_full()
         });
@@ -451,7 +452,7 @@ pub(super) fn read_entries(
             Some(Part::Entry(entry)) => match entry.value {
                 Ok(mut payload) => {
                     rdb::seal(&mut payload, rdb::VERSION_READ);
-                    let bytes = entry.value_bytes as usize + rdb::FOOTER_BYTES;
+                    let bytes = entry.key.len() + entry.value_bytes as usize + rdb::FOOTER_BYTES;
                     pending.add(entry.db, bytes).push(Entry {
                         key: &entry.key,
                         expires_at: entry.expires_at,
@@ -483,7 +484,7 @@ struct Pending {
     /// An export is in the order of the slots, and changes the database at nearly every key.
     by_database: BTreeMap<u64, Entries>,
     keys: usize,
-    payload_bytes: usize,
+    bytes: usize,
     factor: usize,
 }
 
@@ -492,20 +493,20 @@ impl Pending {
         Pending {
             by_database: BTreeMap::new(),
             keys: 0,
-            payload_bytes: 0,
+            bytes: 0,
             factor,
         }
     }
 
     /// Counts a key, and returns the entries that the caller adds it to.
-    fn add(&mut self, db: u64, payload_bytes: usize) -> &mut Entries {
+    fn add(&mut self, db: u64, bytes: usize) -> &mut Entries {
         self.keys += 1;
-        self.payload_bytes += payload_bytes;
+        self.bytes += bytes;
         self.by_database.entry(db).or_default()
     }
 
     fn is_full(&self) -> bool {
-        self.keys >= self.factor * FILE_PIECE_KEYS || self.payload_bytes > self.factor * PIECE_BYTES
+        self.keys >= self.factor * FILE_PIECE_KEYS || self.bytes > self.factor * PIECE_BYTES
     }
 
     fn hand_out(
