@@ -25,6 +25,8 @@ pub use messages::{Answer, Description, Question, Request, Token};
 pub use queued::{NOT_SEARCHED, SEARCH_HERE};
 pub use search::request::RESULTS_MAX;
 
+/// The least steps to read the fields of a document.
+const LOAD_STEPS: u64 = 50;
 /// The [step](Work) limit of a short request, which runs inline on the shard instead of as a background job.
 const SHORT_STEPS: u64 = 200_000;
 /// The number of [`Meter`] steps that one search step costs.
@@ -515,7 +517,8 @@ impl<'p> Part<'p> {
         };
         let sortable = projection.sortable.as_deref().unwrap_or_default();
         let query = (selection.query, selection.time);
-        let total = (self.index.index).visit_matches(query, sortable, work, add)?;
+        let steps = loader.as_ref().map_or(0, |_| LOAD_STEPS);
+        let total = (self.index.index).visit_matches(query, sortable, steps, work, add)?;
         Ok(combiner.finish(total))
     }
 
@@ -583,7 +586,7 @@ impl<'p> Part<'p> {
         (key, time): (&[u8], Timestamp),
         work: &mut Work,
     ) -> Result<Fields, Error> {
-        work.spend(50)?;
+        work.spend(LOAD_STEPS)?;
         (self.state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
         let loaded = self.read((key, time), work, |it, work| loader.load(key, it, work))?;
         let mut fields = loaded.transpose()?.unwrap_or_default();

@@ -528,8 +528,8 @@ impl Index {
         run.visit_rows(&expired, fields, work, visit)
     }
 
-    /// Visits all matches in no certain order, and returns their number. `visit` may read these `SORTABLE` fields. The query must have
-    /// no KNN.
+    /// Visits all matches in no certain order, and returns their number. `visit` may read these `SORTABLE` fields, and spends at least
+    /// `visit_steps` each time. The query must have no KNN.
     ///
     /// # Errors
     /// [`Error::OutOfWork`], or that of `visit`.
@@ -537,6 +537,7 @@ impl Index {
         &self,
         (query, time): (&Query, Timestamp),
         fields: &[FieldId],
+        visit_steps: u64,
         work: &mut Work,
         mut visit: impl FnMut(Match<'_>, &mut Work) -> Result<(), E>,
     ) -> Result<u64, E> {
@@ -546,6 +547,7 @@ impl Index {
         let matches = store.matches(&plan, query, &expired, work)?;
         // This is paid first, so that a request that is too short for it fails before it has done the work.
         work.spend(matches.len() * (1 + CHECK_STEPS * fields.len() as u64))?;
+        work.expect(matches.len() * visit_steps)?;
         for (_, document) in store.read_ahead(&*matches, Wanted::fields(fields)) {
             visit(Match { store, document }, work)?;
         }

@@ -217,7 +217,7 @@ mod tests {
                     Ok(())
                 };
                 let query = (&aggregation.query, Timestamp::ZERO);
-                let total = index.visit_matches(query, &[], work, add).unwrap();
+                let total = index.visit_matches(query, &[], 0, work, add).unwrap();
                 let bytes = Plain::encode(&combiner.finish(total));
                 let part: Packed = Plain::decode(&bytes, "part").unwrap();
                 hits.extend(part.hits().map(Result::unwrap));
