@@ -1,7 +1,6 @@
 """`piccolo import --follow` and `--verify`."""
 
 import contextlib
-import itertools
 import json
 import random
 import signal
@@ -9,6 +8,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import redis
 
 from support.importing import imports, url
 from support.keys import assert_same, fill
@@ -331,9 +331,15 @@ def test_data_that_flows_between_shards_is_followed_through_kills(make_redis, ma
     stop = threading.Event()
 
     def move():
-        for number in itertools.count():
-            if stop.wait(0.002):
-                return
+        """Stays at most one batch ahead of the target, so that the importer catches up however slow the machine is."""
+        number = applied = 0
+        while not stop.wait(0.002):
+            if number >= applied + 120:
+                # The counter's leader may be the victim.
+                with contextlib.suppress(redis.ResponseError):
+                    applied = int(target.get("counter") or 0)
+                continue
+            number += 1
             pipeline = source.pipeline(transaction=number % 2 == 0)
             pipeline.lmove("a", "b").lmove("b", "c").lmove("c", "a").incr("counter")
             pipeline.set("new", number, ex=1000).rename("new", f"old:{number % 10}")
