@@ -111,7 +111,8 @@ def test_the_time_follows_clocks_that_are_corrected(make_cluster, clock_of, size
     assert_right_time(node)
     client.save()
     cluster.stop(node)
-    cluster.restart(node)
+    cluster.restart(node).wait_until_ready()
+    cluster.wait_until_led()
     client = node.client()
     assert (client.exists(*later), client.exists(*expired)) == (20, 0)
     assert abs(client.ttl(SESSIONS[0]) - 3 * HOUR) < 60

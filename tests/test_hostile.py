@@ -166,7 +166,9 @@ def test_a_thousand_connections_with_unterminated_arrays_of_a_million(node):
 
 
 @pytest.mark.parametrize("listener", ["redis", "peer"])
-def test_a_thousand_connections_that_send_one_byte_and_wait(node, listener):
+def test_a_thousand_connections_that_send_one_byte_and_wait(make_node, listener):
+    # The bound is on the node's work, not on the machine's syncs.
+    node = make_node(storage__fsync="never").start()
     address = node.bound(listener)
     with stays_up(node):
         held = []

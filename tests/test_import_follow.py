@@ -21,15 +21,29 @@ LIBRARY = "#!lua name={0}\nredis.register_function('{0}', function() return 42 e
 SCRIPT = "redis.call('INCR', KEYS[1]); redis.call('RPUSH', KEYS[2], redis.call('TIME')[2])"
 
 
+def rounds(target, stop):
+    """Numbers the rounds of a writer that increments `counter` in each.
+
+    It stays at most one batch ahead of the target, so that the importer catches up however slow the machine is.
+    """
+    number = applied = 0
+    while not stop.wait(0.002):
+        if number < applied + 120:
+            number += 1
+            yield number
+        else:
+            # The node or the counter's leader may be down.
+            with contextlib.suppress(redis.RedisError):
+                applied = int(target.get("counter") or 0)
+
+
 @contextlib.contextmanager
-def load(client):
+def load(client, target):
     """Writes that would show if any were applied twice, not at all, or in part."""
     stop = threading.Event()
 
     def write():
-        number = 0
-        while not stop.wait(0.002):
-            number += 1
+        for number in rounds(target, stop):
             plain = client.pipeline(transaction=False).incr("counter").rpush("queue", number, -number).lpop("queue")
             plain.eval(SCRIPT, 2, "calls", "times").execute()
             client.pipeline().decrby("from", number).set("between", "x" * 500).incrby("to", number).execute()
@@ -58,7 +72,7 @@ def test_a_source_under_load_is_followed_through_kills(version, make_redis, make
     leader = cluster.leader()
     nodes = [leader, *cluster.others(leader)]
     target = nodes[2].client(decode_responses=False)
-    with load(source):
+    with load(source, target):
         for _ in range(3):
             follower = follow(url(server), nodes).wait_for("caught up")
             for _ in range(10):
@@ -151,7 +165,7 @@ def test_the_position_survives_a_restart_and_stays_out_of_backups(make_redis, ma
     server = make_redis(*OPTIONS)
     source = server.client()
     follower = follow(url(server), [node]).wait_for("caught up")
-    with load(source):
+    with load(source, node.client()):
         arrives(source, node.client())
         assert node.client().save()
         node.kill()
@@ -167,7 +181,7 @@ def test_the_position_survives_a_restart_and_stays_out_of_backups(make_redis, ma
 def test_a_second_importer_fences_the_first(make_redis, node, follow):
     server = make_redis(*OPTIONS)
     source = server.client()
-    with load(source):
+    with load(source, node.client()):
         zombie = follow(url(server), [node]).wait_for("caught up")
         zombie.process.send_signal(signal.SIGSTOP)
         second = follow(url(server), [node]).wait_for("caught up")
@@ -331,15 +345,7 @@ def test_data_that_flows_between_shards_is_followed_through_kills(make_redis, ma
     stop = threading.Event()
 
     def move():
-        """Stays at most one batch ahead of the target, so that the importer catches up however slow the machine is."""
-        number = applied = 0
-        while not stop.wait(0.002):
-            if number >= applied + 120:
-                # The counter's leader may be the victim.
-                with contextlib.suppress(redis.ResponseError):
-                    applied = int(target.get("counter") or 0)
-                continue
-            number += 1
+        for number in rounds(target, stop):
             pipeline = source.pipeline(transaction=number % 2 == 0)
             pipeline.lmove("a", "b").lmove("b", "c").lmove("c", "a").incr("counter")
             pipeline.set("new", number, ex=1000).rename("new", f"old:{number % 10}")

@@ -284,7 +284,7 @@ def test_every_node_refuses_to_queue_a_write_if_even_an_empty_node_is_full(make_
 @pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc")
 def test_a_large_write_is_in_memory_about_twice(make_cluster):
     # After an election or a lost connection, the write would be forwarded or read back from disk: a third copy.
-    cluster = make_cluster(3).start()
+    cluster = make_cluster(3).without_syncs().start()
     cluster.wait_until_caught_up()
     value = random.randbytes(MIB // 2 + 1).hex() * 96
     before = [peak(node) for node in cluster.nodes]

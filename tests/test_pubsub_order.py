@@ -66,7 +66,7 @@ def numbers(count):
 
 @pytest.mark.parametrize(("clients", "mib"), [(100, 1), (24, 4)])
 def test_a_burst_of_large_messages_arrives_whole(make_cluster, subscribe, clients, mib):
-    cluster = make_cluster(4, redis__pubsub_buffer_limit="256MiB").start().wait_until_balanced()
+    cluster = make_cluster(4, redis__pubsub_buffer_limit="256MiB").without_syncs().start().wait_until_balanced()
     subscribers = [subscribe(node) for node in cluster.nodes]
     source, term = cluster.leader(), shard_of(cluster.status(), 0)["term"]
     with ThreadPoolExecutor(clients) as pool:

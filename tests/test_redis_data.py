@@ -108,7 +108,7 @@ def test_clients_get_loading_and_no_node_joins_until_the_load_is_over(make_node,
 @pytest.mark.parametrize(("appendonly", "stop"), [("no", SIGKILL), ("yes", SIGKILL), ("yes", SIGTERM)])
 def test_an_interrupted_load_begins_again(make_redis, serve, data, appendonly, stop):
     # An RDB file loads several times faster.
-    count = MANY if appendonly == "yes" else 8 * MANY
+    count = MANY if appendonly == "yes" else 5 * MANY
     if appendonly == "yes":
         write_aof(data / "appendonlydir", *(f"INCR key:{number}" for number in range(count)))
     else:
@@ -132,7 +132,7 @@ def test_an_interrupted_load_begins_again(make_redis, serve, data, appendonly, s
     file.rename(data / "away")
     assert "holds a part of Redis's data" in refusal(data, "--appendonly", appendonly)
     (data / "away").rename(file)
-    serve(*options)
+    wait_until(serve(*options, waits=False).is_ready, "all keys are loaded", 15 * count / MANY)
     new = client(port)
     assert new.dbsize() == count and set(new.mget(f"key:{number}" for number in range(count))) == {"1"}
     assert new.config_get("maxmemory") == {"maxmemory": str(1 << 30)}

@@ -88,7 +88,7 @@ def test_a_lock_has_one_holder(make_cluster):
 
 
 def test_endless_scripts_cost_no_leader_with_a_low_budget(make_cluster):
-    cluster = make_cluster(3).start()
+    cluster = make_cluster(3).without_syncs().start()
     leader = cluster.name(cluster.leader())
     client = cluster.nodes[0].client()
     client.config_set("script-max-steps", 2_000_000)

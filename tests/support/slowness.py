@@ -6,6 +6,7 @@ from threading import Event, Thread
 
 from .cluster import Cluster
 from .node import free_port
+from .preload import build_library
 from .relays import Relays
 
 
@@ -21,10 +22,12 @@ class SlowCluster(Cluster):
         for node, port in self.advertised.items():
             node.settings["discovery.advertise"] = f"127.0.0.1:{port}"
             node.settings["discovery.hosts"] = [f"127.0.0.1:{it}" for it in self.advertised.values()]
+        # A sync takes only the injected time, so that the machine's disk cannot make a healthy node slow.
+        preload = f"LD_PRELOAD={library}:{build_library('no_sync', self.nodes[0].folder)}"
         for node in self.nodes:
             file, data = node.folder / "disk-fault", node.settings["node.data_dir"]
             file.write_bytes(bytes(16))
-            node.enter = ["env", f"LD_PRELOAD={library}", f"SLOW_DISK_FILE={file}", f"SLOW_DISK_DIRECTORY={data}"]
+            node.enter = ["env", preload, f"SLOW_DISK_FILE={file}", f"SLOW_DISK_DIRECTORY={data}"]
 
     def close(self):
         if self.relays:
