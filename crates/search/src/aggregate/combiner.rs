@@ -32,7 +32,7 @@ enum Sink<'a> {
 impl Aggregation {
     /// `None` unless shards can reduce their matches.
     pub fn combiner(&self) -> Option<Combiner<'_>> {
-        let plan = Some(&self.plan).filter(|_| self.takes_rows())?;
+        let plan = self.takes_rows().then_some(&self.plan)?;
         let (steps, rest) = plan.steps.split_at(plan.stateless_steps());
         // The coordinator runs the steps again on the rows of a shortlist, so they must keep their fields.
         let replaces_field = |step: &Step| matches!(step, Step::Apply(.., cell) if plan.named.iter().any(|it| it.cell() == Some(*cell)));
