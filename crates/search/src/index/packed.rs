@@ -15,7 +15,8 @@ use crate::{OwnedBytes, Value};
 pub type Cells = Vec<(u16, Value)>;
 
 /// An encoded [`Found`]: the total u64, the count u32 of the hits, a record for each, [`Packed::unpacked_bytes`], and for
-/// [rows](Packed::of_rows) a list of their names, then any [`Combined`]. The record of a row has its key, and then the position and the value of each cell.
+/// [rows](Packed::of_rows) a list of their names, then any [pieces](Packed::pieces).
+/// The record of a row has its key, and then the position and the value of each cell.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Packed {
     /// See [`Found::total`].
