@@ -288,6 +288,22 @@ def test_an_upgraded_cluster_answers_busy_only_once_the_threshold_is_set(make_cl
             other.call("INCR", "counter")
 
 
+def test_an_old_shard_checks_hits_whose_numbers_it_cannot_decode(make_cluster, released):
+    cluster = make_cluster(2, cluster__shards=2, cluster__replicas=1)
+    cluster.nodes[1].program = released(PREVIOUS)
+    cluster.start().wait_until_led()
+    assert cluster.leader(0) is not cluster.leader(1)
+    client = cluster.nodes[0].client(protocol=2)
+    client.execute_command("FT.CREATE", "i", "SCHEMA", "n", "NUMERIC", "SORTABLE")
+    for number in range(40):
+        client.hset(f"key:{number:02}", "n", "19.90")
+    for count in range(1, 20):
+        rows = client.execute_command("FT.AGGREGATE", "i", "*", "LOAD", 1, "@n", "LIMIT", 0, count)[1:]
+        assert [float(value) for _, value in rows] == [19.9] * count
+        found = client.execute_command("FT.SEARCH", "i", "*", "SORTBY", "n", "RETURN", 1, "n", "LIMIT", 0, count)
+        assert [float(value) for _, value in found[2::2]] == [19.9] * count
+
+
 def test_users_and_libraries_change_through_old_and_new_nodes(make_cluster, released):
     cluster = start(make_cluster, released(PREVIOUS), cluster__shards=3)
     switch(cluster, cluster.nodes[0], NEW)

@@ -121,12 +121,21 @@ impl Selection<'_> {
     }
 }
 
-/// Sorts and truncates. Returns the last hit if there are that many.
+/// Sorts and truncates. If there are that many hits, returns what ranks the last. Its fields would be sent to every shard in vain, and
+/// release 0.4.0 cannot decode all values.
 fn keep_first(hits: &mut Vec<Hit>, order: Order, count: usize) -> Option<Hit> {
     // The stable sort merges the parts that are sorted already.
     hits.sort_by(|one, other| Rank::of(one, order).cmp(&Rank::of(other, order)));
     hits.truncate(count);
-    hits.last().filter(|_| hits.len() == count).cloned()
+    let last = hits.last().filter(|_| hits.len() == count)?;
+    Some(Hit {
+        key: last.key.clone(),
+        score: last.score,
+        distances: last.distances.clone(),
+        sort_key: last.sort_key.clone(),
+        sort_error: last.sort_error,
+        ..Hit::default()
+    })
 }
 
 /// A document that matches.
