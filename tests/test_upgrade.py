@@ -90,8 +90,10 @@ def assert_refuses_to_start(cluster, node, program):
 
 @pytest.mark.parametrize("shards", [1, 4] if FULL else [4])
 def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
-    make_cluster, released, tmp_path, shards
+    make_cluster, released, tmp_path, bounded, shards
 ):
+    # The old binary is not optimized, and each step has its own timeout.
+    bounded(480)
     old = released(PREVIOUS)
     cluster = start(make_cluster, old, cluster__shards=shards, storage__segment_size="1MiB")
     first, second, last = cluster.nodes
