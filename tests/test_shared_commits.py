@@ -99,6 +99,17 @@ def test_a_watch_sees_the_writes_behind_it_and_not_those_before(entry, written, 
         assert replies(client, 31) == ["OK"] * 29 + ["QUEUED", result]
 
 
+@pytest.mark.parametrize(("written", "result"), [("other", [1]), ("early", None)])
+def test_a_watch_directly_before_its_transaction_keeps_earlier_watches_and_ends_with_it(entry, written, result):
+    with entry.connect() as client:
+        send(client, "DEL a n", "WATCH early", f"SET {written} 1")
+        assert replies(client, 3)[1:] == ["OK", "OK"]
+        first = ["SET a 1", "PING", "WATCH a", "ECHO x", "WATCH early b", "MULTI", "INCR n", "EXEC"]
+        send(client, *first, "SET a 2", "WATCH c", "MULTI", "GET a", "EXEC", "WATCH a", "MULTI", "EXEC")
+        assert replies(client, 8) == ["OK", "PONG", "OK", b"x", "OK", "OK", "QUEUED", result]
+        assert replies(client, 8) == ["OK", "OK", "OK", "QUEUED", [b"2"], "OK", "OK", []]
+
+
 def test_a_read_only_script_between_writes_behaves_as_it_does_alone(entry):
     library = "#!lua name=l\nredis.register_function('w', function() return 1 end)"
     calls = [

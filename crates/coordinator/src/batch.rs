@@ -376,6 +376,21 @@ impl Batch {
         self.known.push((self.len, reply));
     }
 
+    /// Replaces the last command, which is a read and takes `bytes` in its encoding, with its reply. Another command must follow. The
+    /// reply is not sent before that of the next command.
+    pub(crate) fn answer_last_read(&mut self, bytes: usize, reply: Reply<'static>) {
+        match &mut self.part {
+            Some(part) => part.commands.pop_read(bytes),
+            None => self.pipeline.pop_read(bytes),
+        }
+        self.len -= 1;
+        let behind = self.known.partition_point(|(after, _)| *after <= self.len);
+        self.known.insert(behind, (self.len, reply));
+        self.known[behind..]
+            .iter_mut()
+            .for_each(|it| it.0 = self.len);
+    }
+
     /// Records the Pub/Sub messages of the last command.
     pub(crate) fn push_messages(&mut self, mut messages: Messages) {
         messages.command = self.len - 1;

@@ -526,19 +526,22 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         session: &mut Session,
         calls: Option<&Arc<Endpoint>>,
     ) -> (Taken<'static>, Option<Vec<LocalCall>>) {
+        let is_busy = self.shards == 1 && self.replicas.is_busy(META);
+        let must_wait = session.watch.is_pending() && (is_busy || !self.may_absorb_watch(session));
         let Some(mut transaction) = session.transaction.take() else {
             return (self.reply(text("ERR EXEC without MULTI")), None);
         };
         let alone = transaction.calls.len() > transaction.messages;
-        if alone && self.has_batch() || session.watch.is_pending() {
+        if alone && self.has_batch() || must_wait {
             session.transaction = Some(transaction);
             return (Taken::Later, None);
         }
-        let watched = std::mem::take(&mut session.watch).keys;
+        let watch = std::mem::take(&mut session.watch);
+        let watched = &watch.keys;
         let mut messages = None;
         let commands = match transaction.authorized(&mut session.access) {
             Err(refusal) => return (self.reply(refusals::exec_aborted(&refusal)), None),
-            Ok(_) if self.shards == 1 && self.replicas.is_busy(META) => {
+            Ok(_) if is_busy => {
                 session.fence.raise_for(Refusal::ScriptBusy, 1);
                 return (self.reply(refusals::exec_aborted(&refusals::BUSY)), None);
             }
@@ -566,6 +569,9 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             );
         }
         self.sealed = alone;
+        for bytes in watch.pending_bytes() {
+            self.batch.answer_last_read(bytes, Reply::Ok);
+        }
         let args = [EXEC.spec.name.as_bytes(), watched.bytes(), &commands];
         self.add(META, &EXEC, session.db, &args);
         if let Some(messages) = messages {
@@ -573,6 +579,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             transaction.calls.retain(|call| !call.is_logged);
         }
         (Taken::Batched, Some(transaction.calls))
+    }
+
+    /// Whether `EXEC` can take the place of the `WATCH` calls in the batch, instead of waiting for their versions. No command may have
+    /// been batched since them, and the transaction must be certain to join the batch.
+    pub fn may_absorb_watch(&self, session: &Session) -> bool {
+        let joins = |it: &Transaction| !it.aborted && it.len > 0 && it.calls.len() == it.messages;
+        session.watch.ends_batch(self.batch.commands())
+            && session.transaction.as_deref().is_some_and(joins)
+            && session.access.is_unrestricted()
+            && !session.fence.is_raised()
     }
 
     /// `WATCH`.
@@ -590,15 +606,16 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if let Err(refusal) = session.watch.check(args) {
             return self.reply(refusal);
         }
-        let position = self.batch.commands();
-        session.watch.begin(position, session.db, &args[1..]);
-        self.push(
-            META,
-            &WATCH,
-            session.db,
-            args,
-            is_alone.then_some(Kind::Plain),
-        )
+        let (position, before) = (self.batch.commands(), self.batch.size_bytes());
+        let alone = is_alone.then_some(Kind::Plain);
+        let taken = self.push(META, &WATCH, session.db, args, alone);
+        if self.batch.commands() > position {
+            let bytes = self.batch.size_bytes() - before;
+            session
+                .watch
+                .begin((position, bytes), session.db, &args[1..]);
+        }
+        taken
     }
 
     fn queued(

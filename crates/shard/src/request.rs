@@ -381,6 +381,13 @@ impl Commands {
             (it.ends_with_no_op || it.order.len() <= 2) && (command.spec.no_op)(args).is_some();
     }
 
+    /// Removes the last command, which is a read and takes `bytes` in its encoding.
+    pub fn pop_read(&mut self, bytes: usize) {
+        let it = &mut **self;
+        assert_eq!(it.order.pop(), Some(Access::Read));
+        it.reads.truncate(it.reads.len() - bytes);
+    }
+
     /// Adds a command in its non-blocking form: it returns at once if it finds no data.
     pub fn push_at_once(&mut self, command: &Command, db: Db, args: &[&[u8]]) {
         self.push(command, db, args);

@@ -165,7 +165,7 @@ fn unknown_scripts_take_no_round_trips_of_their_own() {
 }
 
 /// Calls that find what they need, and scripts that stay with their own keys. `#` is the number of the repetition.
-const OWN_KEYS: [&str; 20] = [
+const OWN_KEYS: [&str; 21] = [
     "rpush l# x;blpop l# 0;",
     "rpush l# x;brpop l# 0;",
     "rpush l# x;blmpop 0 1 l# left;",
@@ -177,6 +177,7 @@ const OWN_KEYS: [&str; 20] = [
     "xadd s# * f v;xread count 1 block 0 streams s# 0;",
     "xgroup create g# g $ mkstream;xadd g# * f v;xreadgroup group g c block 0 streams g# >;",
     "watch w#;",
+    "watch v#;watch u#;multi;incr v#;exec;",
     "set j# 1;eval $run 1 j# 2 incr j#;",
     "set {c#}a 1;copy {c#}a {c#}b;",
     "eval $run 1 k# 2 incr k#;",

@@ -90,6 +90,12 @@ impl Pipeline {
         self.has_writes |= command.handler.is_write();
     }
 
+    /// Removes the last command, which is a read and takes `bytes` in its encoding.
+    pub(crate) fn pop_read(&mut self, bytes: usize) {
+        self.scopes.pop();
+        self.bytes.truncate(self.bytes.len() - bytes);
+    }
+
     /// The shards of the unanswered single-shard commands. Duplicates are removed for the first 64 shards.
     pub(crate) fn shards(&self) -> impl Iterator<Item = ShardId> {
         let (scopes, mut seen) = (&self.scopes[self.replies.len()..], 0_u64);

@@ -5,7 +5,8 @@
 //! did not run leaves the connection unchanged.
 //!
 //! WATCH records the version of each key, and EXEC carries these along. No shard knows of a watcher, so a lost connection
-//! leaves nothing behind.
+//! leaves nothing behind. A WATCH that only MULTI and queued commands separate from the EXEC in its batch needs no versions:
+//! its reply leaves with that of EXEC, so both take effect at the same moment.
 
 use std::borrow::Cow;
 
@@ -240,6 +241,8 @@ pub(crate) struct Watch {
 struct PendingWatch {
     /// The position among the commands of its batch.
     position: usize,
+    /// The size of its encoding in the batch.
+    bytes: usize,
     db: Db,
     keys: Vec<Vec<u8>>,
 }
@@ -262,12 +265,23 @@ impl Watch {
         Ok(())
     }
 
-    /// Records a WATCH of these keys at this position in the batch.
-    pub(crate) fn begin(&mut self, position: usize, db: Db, keys: &[&[u8]]) {
+    /// Whether the pending WATCH calls are the last commands of a batch that has so many.
+    pub(crate) fn ends_batch(&self, commands: usize) -> bool {
+        (self.pending.first()).is_none_or(|it| it.position + self.pending.len() == commands)
+    }
+
+    /// The sizes of the pending WATCH calls in their batch, from the last to the first.
+    pub(crate) fn pending_bytes(&self) -> impl Iterator<Item = usize> {
+        self.pending.iter().rev().map(|it| it.bytes)
+    }
+
+    /// Records a WATCH of these keys, with its position and its size in the batch.
+    pub(crate) fn begin(&mut self, (position, bytes): (usize, usize), db: Db, keys: &[&[u8]]) {
         self.pending_size.0 += keys.len();
         self.pending_size.1 += size_bytes(keys);
         self.pending.push(PendingWatch {
             position,
+            bytes,
             db,
             keys: keys.iter().map(|key| key.to_vec()).collect(),
         });

@@ -337,7 +337,10 @@ impl<'s> Dispatcher<'s> {
         };
         let (role, queueing) = (command.spec.role, session.in_transaction());
         // EXEC must not overtake a WATCH: even a refused EXEC clears the watched keys.
-        if role == Role::Exec && session.state.awaits_watch() {
+        if role == Role::Exec
+            && session.state.awaits_watch()
+            && !(args.len() == 1 && self.round.may_absorb_watch(&session.state))
+        {
             return Outcome::Later;
         }
         let spec = match self.check(session, &command.spec, args) {
