@@ -150,6 +150,11 @@ impl Endpoint {
         lock(&self.connected).clone()
     }
 
+    /// Whether it has any [`Endpoint::peers`].
+    pub fn has_peers(&self) -> bool {
+        !lock(&self.connected).is_empty()
+    }
+
     /// Whether `node` is this node or one of its [`Endpoint::peers`].
     pub fn reaches(&self, node: NodeId) -> bool {
         node == self.node || lock(&self.connected).contains(&node)

@@ -54,6 +54,10 @@ pub trait Replicas {
     fn has_job(&self, _shard: ShardId) -> bool {
         false
     }
+    /// Whether this node is connected to any other.
+    fn has_peers(&self) -> bool {
+        true
+    }
     /// A view of the shard's state, if the local replica can give this guarantee now.
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<View<'_, Self>>;
     /// A seed for a read that picks at random.

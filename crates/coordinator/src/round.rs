@@ -459,7 +459,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         args: &[&[u8]],
     ) -> Option<Taken<'static>> {
         if !session.stale {
-            return IdleTime::is_asked(command, args)
+            return (IdleTime::is_asked(command, args) && self.replicas.has_peers())
                 .then(|| self.idle_time(shard, command, session.db, args));
         }
         // On a `READONLY` connection, as `redis-cli --hotkeys` opens, send `OBJECT FREQ` to the leader anyway, since that counts the

@@ -81,6 +81,10 @@ impl Replicas for Core {
         cell.has_job.load(std::sync::atomic::Ordering::Relaxed)
     }
 
+    fn has_peers(&self) -> bool {
+        self.store().calls.has_peers()
+    }
+
     #[inline]
     fn read(&self, shard: ShardId, freshness: Freshness) -> Option<ReadGuard<'_>> {
         self.store().view(shard, freshness)
