@@ -13,6 +13,7 @@ mod process;
 mod ring;
 mod socket;
 pub mod temporary;
+mod usage;
 
 pub use clock::{Stopwatch, coarse_unix_time, monotonic, unix_time};
 pub use command_line::replace_command_line;

@@ -34,7 +34,7 @@ impl Process {
 
     /// The CPU time of all its threads.
     pub fn cpu_time(self) -> Option<CpuTime> {
-        CpuTime::parse(&self.read_often("stat")?)
+        CpuTime::parse(&self.read("stat")?)
     }
 
     /// The CPU time of its first thread.
@@ -84,21 +84,20 @@ pub struct CpuTime {
     pub user: f64,
     /// In the kernel.
     pub system: f64,
-    /// Of ended children, in user mode.
-    pub children_user: f64,
-    /// Of ended children, in the kernel.
-    pub children_system: f64,
 }
 
 impl CpuTime {
+    /// In either mode.
+    pub fn total(self) -> Duration {
+        Duration::from_secs_f64(self.user + self.system)
+    }
+
     fn parse(stat: &str) -> Option<CpuTime> {
         let hertz = rustix::param::clock_ticks_per_second() as f64;
         let seconds = |field| Some(stat_field(stat, field)?.parse::<f64>().ok()? / hertz);
         Some(CpuTime {
             user: seconds(14)?,
             system: seconds(15)?,
-            children_user: seconds(16)?,
-            children_system: seconds(17)?,
         })
     }
 }

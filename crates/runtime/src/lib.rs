@@ -45,7 +45,7 @@ pub use host::{recover_transactions, repair_libraries};
 pub use memory::RELEASES_MEDIUM;
 pub use memory::defrag::{DefragSettings, DefragStats, Defragmenter};
 pub use memory::huge_pages::suspend_huge_pages;
-pub use memory::limit::{MemoryLimit, small_address_space};
+pub use memory::limit::{MemoryLimit, SystemMemory, small_address_space};
 pub use memory::purge::Purges;
 pub use metrics::{CrossShardStats, Histogram, METRICS, Metrics, SerialTimes};
 pub use node::startup::{Dirs, OpenError as DataError};

@@ -183,7 +183,7 @@ impl Store {
         let mut policy =
             SnapshotPolicy::new(config.snapshot_every_bytes, config.segment_size_bytes);
         let memory = Arc::new(NodeMemory::with_spare(map.shards as usize, &self.spare));
-        let limit_bytes = crate::MemoryLimit::detect(self.cores()).map(|it| it.bytes);
+        let limit_bytes = self.detect_memory_limit().map(|it| it.bytes);
         if let Some(bytes) = limit_bytes {
             memory.note_limit(self.config().node, bytes as usize);
         }

@@ -27,7 +27,6 @@ use tracing::{debug, warn};
 use wal::{DataDir, Identity, RealDisk};
 
 use crate::clock::{SystemClock, ticks};
-use crate::memory::limit::MemoryLimit;
 use crate::memory::purge::Purger;
 use crate::startup::{OpenError, Opened};
 use crate::steering::vitals::Sampler;
@@ -362,7 +361,7 @@ impl Steering {
 
     fn status(&self) -> NodeStatus {
         let usage = self.files.usage();
-        let limit_bytes = MemoryLimit::detect(self.store.cores()).map(|limit| limit.bytes);
+        let limit_bytes = self.store.detect_memory_limit().map(|limit| limit.bytes);
         if let Some(running) = self.store.running() {
             running.sample_memory(limit_bytes);
         }

@@ -86,6 +86,7 @@ pub struct Store {
     pub calls: Arc<Endpoint>,
     /// The memory that the process has left below its limit.
     pub spare: base::spare::Spare,
+    pub(crate) system_memory: std::sync::Mutex<crate::SystemMemory>,
     /// Background defragmentation.
     pub defrag: crate::Defragmenter,
     pub(crate) purged_threads:
@@ -142,6 +143,7 @@ impl Store {
             active_cores: AtomicUsize::new(1),
             is_stopping: AtomicBool::new(false),
             mailboxes: (0..config.cores).map(|_| Mailbox::default()).collect(),
+            system_memory: crate::SystemMemory::detect(config.cores).into(),
             config,
             clock: SystemClock,
             running: OnceLock::new(),

@@ -23,8 +23,7 @@ impl Process {
 
     /// The CPU time of all its threads so far; none when it is gone.
     pub(crate) fn cpu(&self) -> Option<Duration> {
-        let time = platform::Process(self.pid).cpu_time()?;
-        Some(Duration::from_secs_f64(time.user + time.system))
+        Some(platform::Process(self.pid).cpu_time()?.total())
     }
 
     /// The memory that it has in RAM, in bytes.

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use base::lock;
 use rustix::process::{Resource, getrlimit};
 
 use crate::store::Store;
@@ -18,18 +19,47 @@ pub struct MemoryLimit {
 impl MemoryLimit {
     /// Reads the limits of a node with that many cores; they may change while it runs. `None` if the system reports none.
     pub fn detect(cores: usize) -> Option<MemoryLimit> {
+        SystemMemory::detect(cores).limit
+    }
+}
+
+/// What the operating system offers this process.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemMemory {
+    /// The tightest limit.
+    pub limit: Option<MemoryLimit>,
+    /// The physical memory of the machine.
+    pub ram_bytes: Option<u64>,
+}
+
+impl SystemMemory {
+    pub(crate) fn detect(cores: usize) -> SystemMemory {
+        let ram_bytes = platform::ram_bytes();
         let rlimit = address_limit_bytes().map(|bytes| resident_within(bytes, cores));
         let limits = [
             (platform::cgroup_limit_bytes(), "cgroup"),
             (rlimit, "rlimit"),
-            (platform::ram_bytes(), "ram"),
+            (ram_bytes, "ram"),
         ];
         let limits = limits.map(|(bytes, source)| bytes.map(|bytes| MemoryLimit { bytes, source }));
-        limits.into_iter().flatten().min()
+        let limit = limits.into_iter().flatten().min();
+        SystemMemory { limit, ram_bytes }
     }
 }
 
 impl Store {
+    /// The limits that are in force: those that the node has read last.
+    pub fn system_memory(&self) -> SystemMemory {
+        *lock(&self.system_memory)
+    }
+
+    /// Reads the limits again, and returns the tightest.
+    pub(crate) fn detect_memory_limit(&self) -> Option<MemoryLimit> {
+        let memory = SystemMemory::detect(self.cores());
+        *lock(&self.system_memory) = memory;
+        memory.limit
+    }
+
     /// The limit on this node's data that applies without `maxmemory`. Each shard derives such a limit from the memory of its nodes, and
     /// this is the lowest among the shards that have a replica here.
     pub fn memory_guard_bytes(&self) -> Option<usize> {

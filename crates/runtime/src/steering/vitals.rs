@@ -100,9 +100,7 @@ impl Sampler {
     fn read_cpu(&mut self, now: Duration) {
         let (at, before) = self.cpu_read;
         if now >= at + CPU_INTERVAL {
-            let seconds = platform::Process::current()
-                .cpu_time()
-                .map_or(0.0, |it| it.user + it.system);
+            let seconds = platform::CpuTime::own().total().as_secs_f64();
             self.cpu_read = (now, seconds);
             let used = (1000.0 * (seconds - before) / now.saturating_sub(at).as_secs_f64()) as u32;
             // Let the usage decay slowly. The delays from a burst of CPU use are remembered for some seconds, and for that long the control

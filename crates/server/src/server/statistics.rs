@@ -6,7 +6,7 @@ use std::time::Duration;
 use base::{NodeId, lock};
 use coordinator::message::Message;
 use engine::Flags;
-use runtime::{CrossShardStats, METRICS, MemoryLimit};
+use runtime::{CrossShardStats, METRICS};
 
 use crate::server::Server;
 use crate::session::handlers::full_info;
@@ -48,8 +48,8 @@ pub struct Load {
     pub errors: u64,
     /// The calls of `RESTORE`.
     pub restores: u64,
-    /// The CPU time of the process, where the platform reports it.
-    pub cpu: Option<Duration>,
+    /// The CPU time of the process.
+    pub cpu: Duration,
     /// The number of log syncs, and their total time in seconds.
     pub syncs: (u64, f64),
     /// The limit on this node's data: `maxmemory`, or else the *memory guard*, the automatic limit that applies without it.
@@ -116,14 +116,12 @@ impl Server {
                 .calls
                 .get("restore")
                 .map_or(0, |it| it.latencies.calls()),
-            cpu: platform::Process::current()
-                .cpu_time()
-                .map(|it| Duration::from_secs_f64(it.user + it.system)),
+            cpu: platform::CpuTime::own().total(),
             syncs: (syncs, sync_seconds),
             tier: store.tier_report(),
             tier_reads: (tier_reads, tier_seconds),
             memory_limit_bytes: limits.into_iter().flatten().find(|it| *it > 0),
-            resident_limit_bytes: MemoryLimit::detect(store.cores()).map(|it| it.bytes),
+            resident_limit_bytes: store.system_memory().limit.map(|it| it.bytes),
             reads,
             writes,
             input_bytes: totals.input_bytes,

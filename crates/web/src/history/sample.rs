@@ -25,7 +25,7 @@ pub(super) struct Sample {
     errors: f32,
     restores: f32,
     /// The cores in use, and those available.
-    cpu: Option<f32>,
+    cpu: f32,
     cores: usize,
     /// The mean.
     fsync: Option<f32>,
@@ -132,8 +132,7 @@ impl Sample {
             keys: now.keys,
             errors: rate(now.errors.saturating_sub(before.errors)),
             restores: rate(now.restores.saturating_sub(before.restores)),
-            cpu: (now.cpu.zip(before.cpu))
-                .map(|(now, before)| now.saturating_sub(before).div_duration_f32(elapsed)),
+            cpu: now.cpu.saturating_sub(before.cpu).div_duration_f32(elapsed),
             cores,
             fsync: (syncs > 0).then(|| sync_seconds as f32 / syncs as f32),
             memory_limit: now.memory_limit_bytes,

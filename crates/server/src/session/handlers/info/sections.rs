@@ -1,8 +1,10 @@
 //! The fields of each INFO section.
 
+use std::sync::LazyLock;
+
 use base::lock;
 use coordinator::key_counts::{self, KeyCounts};
-use platform::Process;
+use platform::{CpuTime, Process};
 
 use super::super::{REDIS_VERSION, modules};
 use super::Fields;
@@ -14,9 +16,17 @@ use crate::shared::Shared;
 /// The approximate memory of a node without data. The fragmentation ratio allows for it, or a small data set would look fragmented.
 const PROCESS_BYTES: u64 = 64 << 20;
 
+static SYSTEM: LazyLock<String> = LazyLock::new(|| {
+    let system = rustix::system::uname();
+    let parts = [system.sysname(), system.release(), system.machine()];
+    parts.map(|it| it.to_string_lossy()).join(" ")
+});
+
+static EXECUTABLE: LazyLock<Option<String>> =
+    LazyLock::new(|| Some(std::env::current_exe().ok()?.display().to_string()));
+
 pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     let facts = &shared.facts;
-    let system = rustix::system::uname();
     let now = shared.now();
     let uptime = now.since(facts.started).as_secs();
     fields.put("redis_version", REDIS_VERSION);
@@ -27,15 +37,7 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     fields.put("server_name", "piccolo");
     fields.put("piccolo_version", facts.version);
     fields.put("redis_mode", "standalone");
-    fields.put(
-        "os",
-        format_args!(
-            "{} {} {}",
-            system.sysname().to_string_lossy(),
-            system.release().to_string_lossy(),
-            system.machine().to_string_lossy()
-        ),
-    );
+    fields.put("os", &*SYSTEM);
     fields.put("arch_bits", usize::BITS);
     fields.put("monotonic_clock", "POSIX clock_gettime");
     fields.put("multiplexing_api", platform::MULTIPLEXING_API);
@@ -50,8 +52,8 @@ pub(super) fn server(shared: &Shared, fields: &mut Fields) {
     fields.put("hz", samples_per_second);
     fields.put("configured_hz", samples_per_second);
     fields.put("lru_clock", now.millis() / 1000 % (1 << 24));
-    if let Ok(executable) = std::env::current_exe() {
-        fields.put("executable", executable.display());
+    if let Some(executable) = &*EXECUTABLE {
+        fields.put("executable", executable);
     }
     fields.put("config_file", &facts.config_file);
     fields.put("io_threads_active", u8::from(shared.placement.active() > 1));
@@ -95,7 +97,8 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
         let beside = i128::from(resident) - i128::from(used);
         fields.put("mem_fragmentation_bytes", beside);
     }
-    if let Some(total) = platform::ram_bytes() {
+    let system = shared.store().system_memory();
+    if let Some(total) = system.ram_bytes {
         fields.put("total_system_memory", total);
         fields.put("total_system_memory_human", human(total));
     }
@@ -123,7 +126,7 @@ pub(super) fn memory(shared: &Shared, fields: &mut Fields) {
     let guard = shared.store().memory_guard_bytes().unwrap_or(0) as u64;
     fields.put("memory_guard", guard);
     fields.put("memory_guard_human", human(guard));
-    if let Some(limit) = runtime::MemoryLimit::detect(shared.store().cores()) {
+    if let Some(limit) = system.limit {
         fields.put("process_memory_limit", limit.bytes);
         fields.put("process_memory_limit_source", limit.source);
     }
@@ -352,18 +355,23 @@ pub(super) fn replication(shared: &Shared, fields: &mut Fields) {
 }
 
 pub(super) fn cpu(shared: &Shared, fields: &mut Fields) {
-    let mut put = |name, seconds: f64| fields.put(name, format_args!("{seconds:.6}"));
+    // Integers are formatted much faster than floats.
+    let mut put = |name, seconds: f64| {
+        let micros = (seconds * 1e6).round() as u64;
+        fields.put(
+            name,
+            format_args!("{}.{:06}", micros / 1_000_000, micros % 1_000_000),
+        );
+    };
     let serial = shared.store().serial_times();
     put("serial_shard_seconds", serial.turns.as_secs_f64());
     put("serial_apply_seconds", serial.apply.as_secs_f64());
     put("serial_peer_seconds", serial.peers.as_secs_f64());
-    let Some(time) = Process::current().cpu_time() else {
-        return;
-    };
+    let (time, children) = (CpuTime::own(), CpuTime::of_children());
     put("used_cpu_sys", time.system);
     put("used_cpu_user", time.user);
-    put("used_cpu_sys_children", time.children_system);
-    put("used_cpu_user_children", time.children_user);
+    put("used_cpu_sys_children", children.system);
+    put("used_cpu_user_children", children.user);
     if let Some(time) = Process::current().main_thread_time() {
         put("used_cpu_sys_main_thread", time.system);
         put("used_cpu_user_main_thread", time.user);
