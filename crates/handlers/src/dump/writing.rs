@@ -78,7 +78,7 @@ impl Encoder {
         let writer = &mut self.writer;
         match value {
             View::String(_) | View::Extension(_) => unreachable!("it has no fragments"),
-            View::List(list) => list.scan(&mut |element| string(writer, element)),
+            View::List(list) => list.scan(|element| string(writer, element)),
             View::Set(set) => set.for_each(&mut |member| string(writer, member)),
             View::SortedSet(set) => set.for_each(0..set.len(), false, &mut |member, score| {
                 string(writer, member);

@@ -79,6 +79,15 @@ fn total_for(len: usize) -> usize {
 }
 
 impl<P: Buckets> Subtable<P> {
+    /// An empty table for `len` entries that share `depth` leading hash bits.
+    pub(crate) fn with_capacity(depth: u32, len: usize) -> Subtable<P> {
+        Subtable {
+            items: build_buckets(total_for(len), Vec::new()),
+            len: 0,
+            depth,
+        }
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.len as usize
     }

@@ -242,6 +242,29 @@ impl<P: Buckets> Table<P> {
         }
     }
 
+    /// Like [`Table::reserve`], but also creates all the subtables that `len` entries need, unless there are several already.
+    pub(crate) fn reserve_all(&mut self, hasher: Hasher, len: usize) {
+        if len <= SPLIT_AT || matches!(self, Table::Many(_)) {
+            return self.reserve(len);
+        }
+        // Hashes are not spread exactly evenly.
+        let len = len + len / 32;
+        let depth = len.div_ceil(SPLIT_AT).next_power_of_two().ilog2();
+        let part = |_| Subtable::with_capacity(depth, len >> depth);
+        let parts = Vec::from_iter((0..1_usize << depth).map(part));
+        let mut directory = Directory {
+            bytes: parts.iter().map(Subtable::bytes).sum(),
+            parts,
+            ..Directory::default()
+        };
+        directory.reindex();
+        for item in std::mem::replace(self, Table::Many(Box::new(directory))).into_items() {
+            let hash = hasher.hash(item.key());
+            let spot = self.find(hasher, hash, item.key());
+            self.insert(hasher, hash, spot.expect_err("keys are distinct"), item);
+        }
+    }
+
     /// Defragments the table's own allocations, and calls `visit` for each item, so that it can defragment the item's allocations.
     pub(crate) fn defrag_with(
         &mut self,

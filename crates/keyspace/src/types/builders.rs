@@ -3,27 +3,39 @@
 //! Adding to a packed collection searches it and moves it to a larger allocation. A builder instead batches the elements that are certain
 //! to be packed, and stores them at once: when it is dropped, or before the first element that needs the ordinary method. The collection
 //! ends up exactly as if that method had added every element.
+//!
+//! A builder that knows the number of elements gives a large collection its whole table at once. Growing it is slowest for elements in
+//! hash order, as `DUMP` writes them.
 
 use std::ops::Range;
 
 use base::Timestamp;
 
-use crate::tables::deadlines::FIELD_EXPIRY_MAX;
+use crate::tables::deadlines::{EXPIRY_BYTES, FIELD_EXPIRY_MAX};
 use crate::tables::hasher::Hasher;
 use crate::types::collection::ValueMut;
+use crate::types::edits::Edit;
 use crate::types::hash::{self, HashMut};
 use crate::types::list::ListMut;
 use crate::types::set::{self, SetMut};
 use crate::types::sorted_set::{self, SortedSetMut};
 use crate::values::elements::End;
 use crate::values::kind::{Encoding, Expiry};
-use crate::values::packed::{COUNT_BYTES, EMPTY, Encoded, Packed, number_of};
+use crate::values::object::Object;
+use crate::values::packed::{
+    COUNT_BYTES, ELEMENTS_MAX, EMPTY, Encoded, Packed, number_of, push_element,
+};
 use crate::values::part::PartLimit;
 use crate::values::scores::push_score;
 use crate::values::{intset, triples};
 
 /// Bounds the temporary memory of a builder. With the default limits, every packed collection is smaller.
 const BATCH_BYTES_MAX: usize = 72 << 10;
+
+/// A large list appends its elements in runs of about this size.
+const LIST_RUN_BYTES: usize = 32 << 10;
+
+const _: () = assert!(LIST_RUN_BYTES < ELEMENTS_MAX);
 
 const FILTER_BITS: usize = 1 << 13;
 
@@ -38,15 +50,12 @@ struct Batch {
 impl Batch {
     /// `None` unless the collection is empty and packed.
     fn replacing(value: &ValueMut<'_>) -> Option<Batch> {
-        let is_empty = value.encoding() == Encoding::Listpack && value.run() == Some(EMPTY);
-        is_empty.then(|| Batch::of(EMPTY, value.hasher))
+        is_empty(value).then(|| Batch::of(EMPTY, value.hasher))
     }
 
     fn of(start: &[u8], hasher: Hasher) -> Batch {
-        let mut run = Vec::with_capacity(start.len() + 500);
-        run.extend_from_slice(start);
         Batch {
-            run,
+            run: run_of(start),
             filter: [0; _],
             hasher,
         }
@@ -70,21 +79,53 @@ impl Batch {
 
     /// Appends a field or member, and counts it as `step` elements: the caller appends the others, of about `more_bytes`. Returns false,
     /// and appends nothing, for a duplicate or if the batch is full.
-    #[inline]
+    #[inline(always)]
     fn push_key(&mut self, key: &[u8], step: usize, more_bytes: usize) -> bool {
-        let encoded = Encoded::of(key);
         if self.run.len() + key.len() + more_bytes > BATCH_BYTES_MAX
-            || self.note(key) && Packed::new(&self.run).find(&encoded, step).is_some()
+            || self.note(key) && self.has(key, step)
         {
             return false;
         }
-        encoded.push(&mut self.run);
+        push_element(key, &mut self.run);
         count(&mut self.run, step);
         true
+    }
+
+    #[cold]
+    fn has(&self, key: &[u8], step: usize) -> bool {
+        let packed = Packed::new(&self.run);
+        packed.find(&Encoded::of(key), step).is_some()
+    }
+}
+
+/// Whether a collection is empty and packed.
+fn is_empty(value: &ValueMut<'_>) -> bool {
+    value.encoding() == Encoding::Listpack && value.run() == Some(EMPTY)
+}
+
+/// A copy of a run, with space for more elements.
+fn run_of(start: &[u8]) -> Vec<u8> {
+    let mut run = Vec::with_capacity(start.len() + 1000);
+    run.extend_from_slice(start);
+    run
+}
+
+/// Once a collection is a table, makes space for the `expected` number of elements, and clears that.
+#[inline]
+fn reserve(value: &mut ValueMut<'_>, expected: &mut usize) {
+    if *expected > 0 {
+        let hasher = value.hasher;
+        match value.object_mut() {
+            Some(Object::Members(members)) => members.reserve_all(hasher, *expected),
+            Some(Object::SortedSet(ranking)) => ranking.reserve_all(hasher, *expected),
+            _ => return,
+        }
+        *expected = 0;
     }
 }
 
 /// Raises the element count of a packed collection.
+#[inline]
 fn count(run: &mut [u8], added: usize) {
     let len = u16::try_from(Packed::new(run).len() + added);
     let len = len.expect("packed collections are bounded");
@@ -98,6 +139,7 @@ pub struct HashBuilder<'b, 'a> {
     batch: Option<Batch>,
     /// Of the fields in the batch, up to the last that has one.
     expiries: Vec<Option<Timestamp>>,
+    expected: usize,
 }
 
 impl<'b, 'a> HashBuilder<'b, 'a> {
@@ -108,7 +150,14 @@ impl<'b, 'a> HashBuilder<'b, 'a> {
             hash,
             batch,
             expiries: Vec::new(),
+            expected: 0,
         }
+    }
+
+    /// Announces the number of fields.
+    pub fn expecting(mut self, count: usize) -> Self {
+        self.expected = count;
+        self
     }
 
     /// Sets a field; true if it is new.
@@ -119,7 +168,7 @@ impl<'b, 'a> HashBuilder<'b, 'a> {
                 && batch.len() / 2 < hash::most_packed(self.hash.value.limits)
                 && batch.push_key(field, 2, value.len())
             {
-                Encoded::of(value).push(&mut batch.run);
+                push_element(value, &mut batch.run);
                 self.hash.touch(field);
                 if let Some(at) = expires_at {
                     self.expiries.resize(batch.len() / 2 - 1, None);
@@ -130,6 +179,7 @@ impl<'b, 'a> HashBuilder<'b, 'a> {
             }
             self.store();
         }
+        reserve(&mut self.hash.value, &mut self.expected);
         let expiry = expires_at.map_or(Expiry::Clear, Expiry::At);
         self.hash.set_with_expiry(field, value, expiry)
     }
@@ -141,15 +191,20 @@ impl<'b, 'a> HashBuilder<'b, 'a> {
         if self.expiries.is_empty() {
             return self.hash.value.set_run(Encoding::Listpack, &batch.run);
         }
-        let mut elements = Packed::new(&batch.run).iter().map(|(_, element)| element);
-        let pairs = std::iter::from_fn(|| elements.next().zip(elements.next()));
+        let (packed, mut end) = (Packed::new(&batch.run), COUNT_BYTES);
         self.expiries.resize(batch.len() / 2, None);
-        let mut fields = Vec::from_iter(pairs.zip(self.expiries.drain(..)));
+        let mut fields = Vec::from_iter(self.expiries.drain(..).map(|expires_at| {
+            let start = end;
+            end = packed.after(packed.after(start));
+            (start..end, expires_at)
+        }));
         fields.sort_by_key(|(_, expires_at)| (expires_at.is_none(), *expires_at));
-        let mut run = EMPTY.to_vec();
+        let mut run = Vec::with_capacity(batch.run.len() + fields.len() * (EXPIRY_BYTES + 2));
+        run.extend_from_slice(EMPTY);
         count(&mut run, fields.len() * 3);
         for (pair, expires_at) in fields {
-            triples::push(pair, expires_at, &mut run);
+            run.extend_from_slice(packed.bytes(pair));
+            triples::push_expiry(expires_at, &mut run);
         }
         self.hash.value.set_run(Encoding::ListpackEx, &run);
     }
@@ -169,6 +224,7 @@ pub struct SetBuilder<'b, 'a> {
     /// Whether a batch is still to begin, once the set is neither an intset nor a table.
     may_batch: bool,
     batch: Option<Batch>,
+    expected: usize,
 }
 
 impl<'b, 'a> SetBuilder<'b, 'a> {
@@ -180,7 +236,14 @@ impl<'b, 'a> SetBuilder<'b, 'a> {
             numbers: is_empty.then(Vec::new),
             may_batch: is_empty,
             batch: None,
+            expected: 0,
         }
+    }
+
+    /// Announces the number of members.
+    pub fn expecting(mut self, count: usize) -> Self {
+        self.expected = count;
+        self
     }
 
     /// Adds a member; true if it is new.
@@ -210,6 +273,7 @@ impl<'b, 'a> SetBuilder<'b, 'a> {
             }
             self.store();
         }
+        reserve(&mut self.set.0, &mut self.expected);
         self.set.add(member)
     }
 
@@ -264,7 +328,7 @@ impl<'b, 'a> SortedSetBuilder<'b, 'a> {
         }
     }
 
-    /// Announces the number of members, so that the table of a large set need not grow step by step.
+    /// Announces the number of members.
     pub fn expecting(mut self, count: usize) -> Self {
         self.expected = count;
         self
@@ -286,10 +350,8 @@ impl<'b, 'a> SortedSetBuilder<'b, 'a> {
                 return true;
             }
             self.store();
-            let is_new = self.set.set(member, score).is_none();
-            self.set.reserve(self.expected);
-            return is_new;
         }
+        reserve(&mut self.set.0, &mut self.expected);
         self.set.set(member, score).is_none()
     }
 
@@ -298,12 +360,19 @@ impl<'b, 'a> SortedSetBuilder<'b, 'a> {
             return;
         };
         let member = |pair: &Range<usize>| Packed::new(&batch.run).at(pair.start).0;
-        self.pairs.sort_unstable_by(|one, other| {
+        let compare = |one: &(f64, Range<usize>), other: &(f64, Range<usize>)| {
             if one.0 != other.0 {
                 return one.0.total_cmp(&other.0);
             }
             member(&one.1).with_bytes(|first| member(&other.1).with_bytes(|it| first.cmp(it)))
-        });
+        };
+        if self
+            .pairs
+            .is_sorted_by(|one, other| compare(one, other).is_le())
+        {
+            return self.set.0.set_run(Encoding::Listpack, &batch.run);
+        }
+        self.pairs.sort_unstable_by(compare);
         let mut run = Vec::with_capacity(batch.run.len());
         run.extend_from_slice(&batch.run[..COUNT_BYTES]);
         for (_, pair) in self.pairs.drain(..) {
@@ -322,34 +391,73 @@ impl Drop for SortedSetBuilder<'_, '_> {
 /// Appends many elements to a list, faster than [`ListMut::push`] of each if it is empty.
 pub struct ListBuilder<'b, 'a> {
     list: &'b mut ListMut<'a>,
-    run: Option<Vec<u8>>,
+    /// The elements that are not stored yet.
+    run: Vec<u8>,
+    phase: Phase,
     limit: PartLimit,
+}
+
+/// What becomes of the run of a [`ListBuilder`].
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    /// It replaces an empty list.
+    Packed,
+    /// It is appended to the parts of a list that was empty.
+    Parts,
+    /// It stays empty.
+    Unbatched,
 }
 
 impl<'b, 'a> ListBuilder<'b, 'a> {
     /// The list is complete once the builder is dropped.
     pub fn new(list: &'b mut ListMut<'a>) -> Self {
-        let run = Batch::replacing(&list.0).map(|batch| batch.run);
-        let limit = PartLimit::of(list.0.limits);
-        ListBuilder { list, run, limit }
+        ListBuilder {
+            run: run_of(EMPTY),
+            phase: match is_empty(&list.0) {
+                true => Phase::Packed,
+                false => Phase::Unbatched,
+            },
+            limit: PartLimit::of(list.0.limits),
+            list,
+        }
     }
 
     /// Appends an element.
+    #[inline]
     pub fn push(&mut self, element: &[u8]) {
-        if let Some(run) = &mut self.run {
-            if self.limit.keeps_packed(run, element.len(), 1) {
-                Encoded::of(element).push(run);
-                return count(run, 1);
-            }
-            self.store();
+        let fits = match self.phase {
+            Phase::Packed => self.limit.keeps_packed(&self.run, element.len(), 1),
+            Phase::Parts => self.run.len() + element.len() <= LIST_RUN_BYTES,
+            Phase::Unbatched => false,
+        };
+        if !fits {
+            return self.push_alone(element);
         }
+        push_element(element, &mut self.run);
+        count(&mut self.run, 1);
+    }
+
+    fn push_alone(&mut self, element: &[u8]) {
+        self.store();
         self.list.push(End::Tail, &[element]);
+        if self.phase == Phase::Packed {
+            self.phase = Phase::Parts;
+        }
     }
 
     fn store(&mut self) {
-        if let Some(run) = self.run.take() {
-            self.list.0.set_run(Encoding::Listpack, &run);
+        let (value, run) = (&mut self.list.0, Packed::new(&self.run));
+        match (self.phase, value.object_mut()) {
+            (Phase::Packed, _) => value.set_run(Encoding::Listpack, &self.run),
+            (Phase::Parts, Some(Object::List(parts))) => {
+                parts.append(run, self.limit);
+                value.save(|_| Edit::Pushed(End::Tail, run.len()));
+            }
+            (Phase::Parts, _) => unreachable!("a list that exceeds the limit has parts"),
+            (Phase::Unbatched, _) => {}
         }
+        self.run.clear();
+        self.run.extend_from_slice(EMPTY);
     }
 }
 
@@ -375,7 +483,11 @@ mod tests {
     fn elements(rng: &mut Rng) -> Vec<Element> {
         let [strings, duplicates, long, expiring, descending] =
             [(); 5].map(|()| *rng.pick(&[0, 0, 10, 1000]));
-        let (stride, len) = (1 << rng.below(40), *rng.pick(&[3, 30, 300]));
+        let len = match rng.per_mille(50) {
+            true => 5000,
+            false => *rng.pick(&[3, 30, 300]),
+        };
+        let stride = 1 << rng.below(40);
         let element = |at: i64| {
             let mut number = if rng.per_mille(descending) { -at } else { at };
             if rng.per_mille(duplicates) {
@@ -407,7 +519,7 @@ mod tests {
         let built: [Result<(), ()>; 4] = [
             state.put_hash(DB, b"hash", None, |hash| {
                 if batches {
-                    let mut hash = HashBuilder::new(hash);
+                    let mut hash = HashBuilder::new(hash).expecting(elements.len());
                     results.extend(each().map(|(it, _, at)| hash.set(it, &it[1..], *at)));
                 } else {
                     results.extend(each().map(|(it, _, at)| {
@@ -418,7 +530,7 @@ mod tests {
             }),
             state.put_members(DB, b"set", None, |set| {
                 if batches {
-                    let mut set = SetBuilder::new(set);
+                    let mut set = SetBuilder::new(set).expecting(elements.len());
                     results.extend(each().map(|it| set.add(&it.0)));
                 } else {
                     results.extend(each().map(|it| set.add(&it.0)));
@@ -427,7 +539,7 @@ mod tests {
             }),
             state.put_sorted_set(DB, b"zset", None, |set| {
                 if batches {
-                    let mut set = SortedSetBuilder::new(set);
+                    let mut set = SortedSetBuilder::new(set).expecting(elements.len());
                     results.extend(each().map(|it| set.set(&it.0, it.1)));
                 } else {
                     results.extend(each().map(|it| set.set(&it.0, it.1).is_none()));
@@ -446,9 +558,18 @@ mod tests {
         ];
         let stored = ["hash", "set", "zset", "list"].map(|key| {
             let entry = state.entry(DB, key.as_bytes())?;
-            let sizes = (entry.data_bytes(), entry.memory_bytes());
-            let run = entry.run().map(<[u8]>::to_vec);
-            Some((entry.encoding(), sizes, run, entry.content_hash()))
+            // The capacity of a table depends on its history.
+            let is_table = entry.run().is_none() && key != "list";
+            let sizes = (
+                entry.data_bytes(),
+                (!is_table).then(|| entry.memory_bytes()),
+            );
+            let mut stored = entry.run().map_or_else(Vec::new, <[u8]>::to_vec);
+            if let Some(object) = entry.object().filter(|it| it.has_parts()) {
+                object.check(state.hasher);
+                assert_eq!(object.write_piece((0, 0), usize::MAX, &mut stored), None);
+            }
+            Some((entry.encoding(), sizes, stored, entry.content_hash()))
         });
         (built, results, stored)
     }

@@ -80,8 +80,15 @@ impl<'k> List<'k> {
     }
 
     /// Visits all elements, without keeping those that it reads from disk in memory.
-    pub fn scan(&self, visit: &mut dyn FnMut(Element<'_>)) {
-        let mut all = |packed: Packed<'_>| visit_run(packed, 0..packed.len(), &mut |it| visit(it));
+    pub fn scan(&self, mut visit: impl FnMut(Element<'_>)) {
+        let mut all = |packed: Packed<'_>| {
+            let mut offset = packed.start();
+            while offset < packed.end() {
+                let element;
+                (element, offset) = packed.at(offset);
+                visit(element);
+            }
+        };
         match self.0 {
             Form::Packed(packed) => all(packed),
             Form::Parts(elements) => elements

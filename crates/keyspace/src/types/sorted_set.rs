@@ -270,13 +270,6 @@ impl SortedSetMut<'_> {
         old
     }
 
-    /// Reserves capacity for `count` members in total, if the set has the large form.
-    pub(super) fn reserve(&mut self, count: usize) {
-        if let Some(Object::SortedSet(ranking)) = self.0.object_mut() {
-            ranking.reserve(count);
-        }
-    }
-
     /// Inserts a new member into a packed set.
     fn insert_packed(&mut self, member: &[u8], score: f64) {
         let at = insertion_offset(self.0.packed(), score, member);

@@ -222,6 +222,33 @@ impl Elements {
         }
     }
 
+    /// Appends the elements of a packed run, with the same parts as a [`Elements::push`] of each gives. The last part must be in memory.
+    pub(crate) fn append(&mut self, run: Packed<'_>, limit: PartLimit) {
+        let mut start = run.start();
+        while start < run.end() {
+            let (at, limit) = match self.parts.len() {
+                count @ MANY_PARTS.. => (count - 1, limit.of_many()),
+                count => (count.saturating_sub(1), limit),
+            };
+            let (used, len) = (self.parts.get(at)).map_or((0, 0), |it| (it.size_bytes(), it.len()));
+            let (mut end, mut count) = (start, len);
+            while len > 0 && end < run.end() {
+                let next = run.after(end);
+                if !limit.allows(used + next - start, count + 1) {
+                    break;
+                }
+                (end, count) = (next, count + 1);
+            }
+            if count > len {
+                self.change(at, |it| it.edit(used..used, run.bytes(start..end), count));
+            } else {
+                end = run.after(start);
+                self.add_run(&[&1_u16.to_le_bytes(), run.bytes(start..end)].concat());
+            }
+            start = end;
+        }
+    }
+
     /// Records that a client will continue reading at `index`, so that the following parts can be fetched from disk in advance.
     pub(crate) fn note_consumer(&self, index: usize) {
         if self.cold.any() && index < self.len {

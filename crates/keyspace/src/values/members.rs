@@ -186,6 +186,11 @@ impl Members {
         self.table.reserve(len);
     }
 
+    /// Reserves capacity for `len` elements in total, all of which are about to come.
+    pub(crate) fn reserve_all(&mut self, hasher: Hasher, len: usize) {
+        self.table.reserve_all(hasher, len);
+    }
+
     /// All elements in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Member> {
         self.table.iter()

@@ -114,6 +114,20 @@ pub fn number_of(bytes: &[u8]) -> Option<i64> {
     }
 }
 
+/// Appends an element, like [`Encoded::push`] but faster for a short string.
+#[inline(always)]
+pub(crate) fn push_element(bytes: &[u8], out: &mut Vec<u8>) {
+    match number_of(bytes) {
+        None if bytes.len() <= SHORT_STRING_BYTES => {
+            out.push(SHORT_STRING | bytes.len() as u8);
+            out.extend_from_slice(bytes);
+            out.push(bytes.len() as u8 + 1);
+        }
+        None => Encoded::of_string(bytes).push_long(out),
+        Some(number) => Encoded::of_number(number).push(out),
+    }
+}
+
 /// An element in its packed encoding, without the tail.
 pub(crate) struct Encoded<'e> {
     head: [u8; 9],

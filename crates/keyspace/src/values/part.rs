@@ -198,6 +198,7 @@ impl PartLimit {
     }
 
     /// Whether a packed list stays packed after adding `added` elements with a total length of `added_bytes`.
+    #[inline]
     pub(crate) fn keeps_packed(&self, run: &[u8], added_bytes: usize, added: usize) -> bool {
         run.len() + REDIS_ENDS_BYTES + added_bytes <= self.bytes
             && Packed::new(run).len() + added <= self.len

@@ -173,6 +173,11 @@ impl Ranking {
         self.table.reserve(len);
     }
 
+    /// Reserves capacity for `len` elements in total, all of which are about to come.
+    pub(crate) fn reserve_all(&mut self, hasher: Hasher, len: usize) {
+        self.table.reserve_all(hasher, len);
+    }
+
     /// Asserts the module's invariants.
     #[cfg(test)]
     pub(crate) fn check(&self, hasher: Hasher) {

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::values::packed::{Element, Encoded, Packed, number_of};
+use crate::values::packed::{Element, Encoded, Packed, number_of, push_element};
 use crate::values::ranking::compare;
 
 /// A double represents all integers up to this value exactly.
@@ -11,7 +11,7 @@ const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// Appends a score in its packed encoding.
 pub(crate) fn push_score(score: f64, out: &mut Vec<u8>) {
     assert!(!score.is_nan(), "no score is NaN");
-    let is_whole = score.trunc() == score && score.abs() <= EXACT_MAX;
+    let is_whole = score as i64 as f64 == score && score.abs() <= EXACT_MAX;
     if is_whole {
         Encoded::of_number(score as i64).push(out);
         return;
@@ -23,7 +23,7 @@ pub(crate) fn push_score(score: f64, out: &mut Vec<u8>) {
     } else {
         8
     };
-    Encoded::of(&bytes[..len]).push(out);
+    push_element(&bytes[..len], out);
 }
 
 /// Decodes a score written by [`push_score`]; `None` if the element is too short.

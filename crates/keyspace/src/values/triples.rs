@@ -9,7 +9,7 @@ use std::ops::Range;
 use base::Timestamp;
 
 use crate::tables::deadlines::{EXPIRY_BYTES, FIELD_EXPIRY_MAX, decode_expiry, encode_expiry};
-use crate::values::packed::{Element, Encoded, Packed};
+use crate::values::packed::{Element, Encoded, Packed, push_element};
 
 const TOP_BIT: u8 = 0x80;
 
@@ -58,12 +58,18 @@ pub(crate) fn last_expiry(packed: Packed<'_>) -> Option<Timestamp> {
 /// Appends a triple.
 pub(crate) fn push((field, value): Pair<'_>, expires_at: Option<Timestamp>, out: &mut Vec<u8>) {
     for element in [field, value] {
-        element.with_bytes(|bytes| Encoded::of(bytes).push(out));
+        element.with_bytes(|bytes| push_element(bytes, out));
     }
+    push_expiry(expires_at, out);
+}
+
+/// Appends the last element of a triple.
+#[inline]
+pub(crate) fn push_expiry(expires_at: Option<Timestamp>, out: &mut Vec<u8>) {
     match expires_at.map(encode_expiry) {
         Some(mut bytes) => {
             bytes[0] |= TOP_BIT;
-            Encoded::of(&bytes).push(out);
+            push_element(&bytes, out);
         }
         None => Encoded::of_number(0).push(out),
     }

@@ -41,6 +41,26 @@ fn keys(table: &Items) -> Vec<Vec<u8>> {
 }
 
 #[test]
+fn a_table_that_was_reserved_for_has_the_order_and_size_of_a_grown_one() {
+    for (early, len) in [(0, 4096), (130, 4097), (513, 7950), (5000, 30_000)] {
+        let (mut grown, mut reserved) = (Items::default(), Items::default());
+        for number in 0..len {
+            if number == early {
+                reserved.reserve_all(HASHER, len);
+                reserved.check(HASHER);
+            }
+            insert(&mut grown, number.to_string().as_bytes());
+            insert(&mut reserved, number.to_string().as_bytes());
+        }
+        reserved.check(HASHER);
+        assert_eq!(keys(&reserved), keys(&grown));
+        assert!(reserved.bytes() < len * 12, "{} bytes", reserved.bytes());
+        keys(&grown).iter().for_each(|it| remove(&mut reserved, it));
+        assert_eq!(reserved.bytes(), 0);
+    }
+}
+
+#[test]
 fn a_table_grows_through_splits_and_shrinks_to_nothing() {
     let mut table = Items::default();
     assert_eq!(table.bytes(), 0);
