@@ -17,7 +17,7 @@ mod buffered;
 
 use std::io::{self, ErrorKind, Read};
 
-pub use self::buffered::BufferedEntry;
+pub use self::buffered::{Buffered, BufferedEntry};
 use crate::crc64;
 use crate::dialect::{CANDIDATE_HASH_HEADER, Dialect};
 use crate::foreign::{ARRAY, Foreign, MODULE_VALUE, letters, module_name};

@@ -14,6 +14,8 @@ pub struct FileWriter<W> {
     db: Option<u64>,
     flavor: Flavor,
     needs_redis_8: bool,
+    /// The start of the current entry. Entries share its allocation.
+    head: Writer,
 }
 
 impl<W: Write> FileWriter<W> {
@@ -28,6 +30,7 @@ impl<W: Write> FileWriter<W> {
             db: None,
             flavor,
             needs_redis_8: false,
+            head: Writer::of_nothing(),
         };
         file.write(flavor.header())?;
         Ok(file)
@@ -122,7 +125,15 @@ impl<W: Write> FileWriter<W> {
         expires_at: Option<u64>,
         value: &[u8],
     ) -> io::Result<()> {
-        let mut part = Writer::of_nothing();
+        self.needs_redis_8 |= Form::of_number(value[0]).is_ok_and(Form::needs_redis_8)
+            || TypeTag::of(value).is_some();
+        self.begin_entry(db, key, expires_at, value[0]);
+        self.write_head_and(&value[1..])
+    }
+
+    fn begin_entry(&mut self, db: u64, key: &[u8], expires_at: Option<u64>, kind: u8) {
+        let part = &mut self.head;
+        part.clear();
         if self.db != Some(db) {
             self.db = Some(db);
             part.byte(DATABASE);
@@ -132,12 +143,14 @@ impl<W: Write> FileWriter<W> {
             part.byte(EXPIRES_MILLIS);
             part.moment(expires_at);
         }
-        self.needs_redis_8 |= Form::of_number(value[0]).is_ok_and(Form::needs_redis_8)
-            || TypeTag::of(value).is_some();
-        part.byte(value[0]);
+        part.byte(kind);
         part.string(key);
-        self.write(&part.into_bytes())?;
-        self.write(&value[1..])
+    }
+
+    fn write_head_and(&mut self, rest: &[u8]) -> io::Result<()> {
+        self.checksum.push(self.head.bytes());
+        self.out.write_all(self.head.bytes())?;
+        self.write(rest)
     }
 
     /// As [`FileWriter::entry`] for a string value, which is not copied.
@@ -151,11 +164,9 @@ impl<W: Write> FileWriter<W> {
         expires_at: Option<u64>,
         string: &[u8],
     ) -> io::Result<()> {
-        let mut head = Writer::of_nothing();
-        head.byte(Form::String as u8);
-        head.length(string.len() as u64);
-        self.entry(db, key, expires_at, &head.into_bytes())?;
-        self.write(string)
+        self.begin_entry(db, key, expires_at, Form::String as u8);
+        self.head.length(string.len() as u64);
+        self.write_head_and(string)
     }
 
     /// Ends the file.

@@ -32,7 +32,7 @@ mod tagged;
 mod value;
 mod writer;
 
-pub use file::{BufferedEntry, Entry, File, FileError, Part};
+pub use file::{Buffered, BufferedEntry, Entry, File, FileError, Part};
 pub use file_writer::FileWriter;
 pub use flavor::{Flavor, Loss};
 pub use foreign::{Foreign, adopt, open_value};
@@ -48,7 +48,7 @@ pub use search_indexes::SearchIndexes;
 pub use stream::{EntriesRead, Id, Idempotence, Producer, Stream, StreamPart};
 pub use stream_state::{Consumer, Group, Pending, StreamState, StreamType};
 pub use tagged::{Field, Tagged, TypeTag};
-pub use value::{Hash, List, Set, SortedSet, Value};
+pub use value::{Hash, List, Set, SortedSet, Value, read_string};
 pub use writer::{NodeWriter, Writer};
 
 /// These bytes are not what Redis writes.

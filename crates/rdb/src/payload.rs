@@ -90,14 +90,9 @@ pub fn seal_oldest(value: &mut Vec<u8>) {
 
 /// Appends the footer to a value: then it is a payload.
 pub fn seal(value: &mut Vec<u8>, version: u16) {
-    seal_from(value, 0, version);
-}
-
-/// As [`seal`] for the value that begins at `start`.
-pub(crate) fn seal_from(bytes: &mut Vec<u8>, start: usize, version: u16) {
-    bytes.extend_from_slice(&version.to_le_bytes());
-    let checksum = crc64::update(0, &bytes[start..]);
-    bytes.extend_from_slice(&checksum.to_le_bytes());
+    value.extend_from_slice(&version.to_le_bytes());
+    let checksum = crc64::update(0, value);
+    value.extend_from_slice(&checksum.to_le_bytes());
 }
 
 #[cfg(test)]

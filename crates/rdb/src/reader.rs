@@ -77,11 +77,13 @@ impl<'b> Reader<'b> {
     }
 
     /// A length, or another number that is written like one.
+    #[inline]
     pub fn length(&mut self) -> Result<u64, Corrupt> {
         let first = self.byte()?;
         self.length_after(first)
     }
 
+    #[inline]
     fn length_after(&mut self, first: u8) -> Result<u64, Corrupt> {
         match first {
             0..0x40 => Ok(first.into()),
@@ -106,6 +108,37 @@ impl<'b> Reader<'b> {
             Some(string) => Ok(Cow::Borrowed(string)),
             None => self.any_string(),
         }
+    }
+
+    /// As [`Reader::string`], but the digits of a number are written to the buffer.
+    #[inline]
+    pub(crate) fn string_in<'s>(
+        &mut self,
+        digits: &'s mut itoa::Buffer,
+    ) -> Result<Cow<'s, [u8]>, Corrupt>
+    where
+        'b: 's,
+    {
+        if let Some(string) = self.short_string() {
+            return Ok(Cow::Borrowed(string));
+        }
+        match self.short_number() {
+            Some(number) => Ok(Cow::Borrowed(digits.format(number).as_bytes())),
+            None => self.long_string(),
+        }
+    }
+
+    /// A complete string that is written as a number. Otherwise nothing is read.
+    #[inline]
+    fn short_number(&mut self) -> Option<i32> {
+        let (number, rest) = match *self.rest {
+            [NUMBER_8, a, ref rest @ ..] => (a.cast_signed().into(), rest),
+            [NUMBER_16, a, b, ref rest @ ..] => (i16::from_le_bytes([a, b]).into(), rest),
+            [NUMBER_32, a, b, c, d, ref rest @ ..] => (i32::from_le_bytes([a, b, c, d]), rest),
+            _ => return None,
+        };
+        self.rest = rest;
+        Some(number)
     }
 
     /// A complete string of less than 16 KiB that is written as it is. Otherwise nothing is read.
@@ -145,10 +178,20 @@ impl<'b> Reader<'b> {
     }
 
     fn any_string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
-        let number = match self.byte()? {
-            NUMBER_8 => self.number::<1>()?,
-            NUMBER_16 => self.number::<2>()?,
-            NUMBER_32 => self.number::<4>()?,
+        match self.short_number() {
+            Some(number) => Ok(itoa::Buffer::new()
+                .format(number)
+                .as_bytes()
+                .to_vec()
+                .into()),
+            None => self.long_string(),
+        }
+    }
+
+    /// A string that is not a complete number.
+    fn long_string(&mut self) -> Result<Cow<'b, [u8]>, Corrupt> {
+        match self.byte()? {
+            NUMBER_8 | NUMBER_16 | NUMBER_32 => Err(CUT_SHORT),
             COMPRESSED => {
                 let first = self.byte()?;
                 let packed = self.size_after(first)?;
@@ -156,15 +199,13 @@ impl<'b> Reader<'b> {
                 let len = self.size_after(first)?;
                 let packed = self.take(packed)?;
                 self.inflatable_bytes = self.inflatable_bytes.checked_sub(len).ok_or(TOO_LARGE)?;
-                return Ok(Cow::Owned(lzf::decompress(packed, len)?));
+                Ok(Cow::Owned(lzf::decompress(packed, len)?))
             }
             first => {
                 let len = self.size_after(first)?;
-                return Ok(Cow::Borrowed(self.take(len)?));
+                Ok(Cow::Borrowed(self.take(len)?))
             }
-        };
-        let digits = itoa::Buffer::new().format(number).as_bytes().to_vec();
-        Ok(Cow::Owned(digits))
+        }
     }
 
     /// A floating-point number in digits.
@@ -178,6 +219,7 @@ impl<'b> Reader<'b> {
     }
 
     /// A double, little-endian.
+    #[inline]
     pub fn double(&mut self) -> Result<f64, Corrupt> {
         self.array().map(f64::from_le_bytes)
     }
@@ -246,8 +288,14 @@ mod tests {
             (b"\xc3\x06\x06\x02abc\x20\x02", b"abcabc"),
         ] {
             assert_eq!(Reader::new(bytes).string().unwrap(), string);
+            let digits = &mut itoa::Buffer::new();
+            assert_eq!(Reader::new(bytes).string_in(digits).unwrap(), string);
+            let value = [&b"\0"[..], bytes].concat();
+            assert_eq!(crate::read_string(&value, string.len()).unwrap(), string);
+            assert_eq!(crate::read_string(&value, string.len() - 1), None);
             for len in 0..bytes.len() {
                 assert!(Reader::new(&bytes[..len]).string().is_err());
+                assert!(Reader::new(&bytes[..len]).string_in(digits).is_err());
             }
         }
         let beyond = b"\x80\x20\x00\x00\x01";

@@ -123,6 +123,14 @@ impl<'b> Value<'b> {
     }
 }
 
+/// The content of a value that is a well-formed string of at most `bytes_max`.
+#[inline]
+pub fn read_string(value: &[u8], bytes_max: usize) -> Option<Cow<'_, [u8]>> {
+    let mut rest = Reader::within(value.strip_prefix(&[Form::String as u8])?, bytes_max);
+    let string = rest.string().ok()?;
+    (rest.finish().is_ok() && string.len() <= bytes_max).then_some(string)
+}
+
 /// A collection after its type byte.
 #[derive(Clone)]
 struct Body<'b> {
@@ -134,6 +142,12 @@ struct Body<'b> {
 impl Body<'_> {
     fn pack<'p>(&self, run: &'p [u8]) -> Result<Pack<'p>, Corrupt> {
         Pack::open(self.form, run, self.is_strict)
+    }
+
+    /// The count that comes next. It may be wrong, so it is limited to the distinct elements that the remaining bytes could hold.
+    fn count(&self) -> usize {
+        let count = { self.rest }.length().unwrap_or(0);
+        count.min(self.rest.len() as u64 / 3) as usize
     }
 
     fn finish(self, has_elements: bool) -> Visited {
@@ -167,13 +181,14 @@ impl List<'_> {
             _ => self.0.rest.length()?,
         };
         let (mut found, mut rest) = (false, self.0.rest);
+        let mut digits = itoa::Buffer::new();
         self.1.for_each_node(parts, &mut rest, |rest| {
             let kind = match self.0.form {
                 Form::List => PLAIN,
                 Form::ListQuicklist2 => rest.length()?,
                 _ => PACKED,
             };
-            let part = rest.string()?;
+            let part = rest.string_in(&mut digits)?;
             found |= match kind {
                 PLAIN if self.0.form == Form::ListQuicklist2 && part.is_empty() => {
                     return Err(NO_LIST);
@@ -196,6 +211,14 @@ impl List<'_> {
 pub struct Set<'b>(Body<'b>);
 
 impl Set<'_> {
+    /// About how many members there are; 0 if that is not stated first.
+    pub fn len_hint(&self) -> usize {
+        match self.0.form {
+            Form::Set => self.0.count(),
+            _ => 0,
+        }
+    }
+
     /// Visits all members.
     ///
     /// # Errors
@@ -203,8 +226,9 @@ impl Set<'_> {
     pub fn for_each(mut self, visit: &mut impl FnMut(&[u8]) -> Visited) -> Result<(), Corrupt> {
         let found = if self.0.form == Form::Set {
             let count = self.0.rest.length()?;
+            let mut digits = itoa::Buffer::new();
             for _ in 0..count {
-                visit(&self.0.rest.string()?)?;
+                visit(&self.0.rest.string_in(&mut digits)?)?;
             }
             count > 0
         } else {
@@ -225,6 +249,19 @@ const FIELD_EXPIRES_AT_MAX: u64 = (1 << 48) - 1;
 const BAD_EXPIRY: Corrupt = Corrupt("the expiry time of a hash field is out of range");
 
 impl Hash<'_> {
+    /// About how many fields have not expired at `now`, in Unix milliseconds; 0 if that is not stated first.
+    pub fn len_hint(&self, now: u64) -> usize {
+        let mut body = self.0.clone();
+        match body.form {
+            Form::Hash => body.count(),
+            Form::HashExpiring => match body.rest.array().map(u64::from_le_bytes) {
+                Ok(earliest) if earliest > now => body.count(),
+                _ => 0,
+            },
+            _ => 0,
+        }
+    }
+
     /// Visits all fields, each with its value and its expiry time in Unix milliseconds, which is from 1 to 2^48 - 1 and may have passed.
     ///
     /// # Errors
@@ -261,13 +298,15 @@ impl Hash<'_> {
         earliest: u64,
         visit: &mut impl FnMut(&[u8], &[u8], Option<u64>) -> Visited,
     ) -> Visited {
+        let mut digits = (itoa::Buffer::new(), itoa::Buffer::new());
         for _ in 0..self.0.rest.length()? {
             let mut expires_at = None;
             if self.0.form == Form::HashExpiring {
                 let distance = self.0.rest.length()?.checked_sub(1);
                 expires_at = distance.map(|distance| earliest.saturating_add(distance));
             }
-            let (field, value) = (self.0.rest.string()?, self.0.rest.string()?);
+            let field = self.0.rest.string_in(&mut digits.0)?;
+            let value = self.0.rest.string_in(&mut digits.1)?;
             if self.0.form == Form::HashValkey {
                 expires_at = match self.0.rest.number::<8>()? {
                     ..-1 => return Err(BAD_EXPIRY),
@@ -307,6 +346,14 @@ impl Hash<'_> {
 pub struct SortedSet<'b>(Body<'b>);
 
 impl SortedSet<'_> {
+    /// About how many members there are; 0 if that is not stated first.
+    pub fn len_hint(&self) -> usize {
+        match self.0.form {
+            Form::SortedSet | Form::SortedSet2 => self.0.count(),
+            _ => 0,
+        }
+    }
+
     /// Visits all members, each with its score, which is not NaN.
     ///
     /// # Errors
@@ -323,9 +370,10 @@ impl SortedSet<'_> {
             }
             visit(member, score)
         };
+        let mut digits = itoa::Buffer::new();
         if matches!(self.0.form, Form::SortedSet | Form::SortedSet2) {
             for _ in 0..self.0.rest.length()? {
-                let member = self.0.rest.string()?;
+                let member = self.0.rest.string_in(&mut digits)?;
                 let score = match self.0.form {
                     Form::SortedSet => self.0.rest.digits()?,
                     _ => self.0.rest.double()?,
@@ -335,7 +383,6 @@ impl SortedSet<'_> {
         } else {
             let run = self.0.rest.string()?;
             let mut pairs = self.0.pack(&run)?;
-            let mut digits = itoa::Buffer::new();
             while let Some((member, score)) = pairs.next_pair()? {
                 let score = match score {
                     Element::Number(score) => score as f64,

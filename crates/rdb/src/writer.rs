@@ -37,6 +37,18 @@ impl Writer {
         }
     }
 
+    /// What was written.
+    #[inline]
+    pub(crate) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        self.bytes.clear();
+    }
+
+    #[inline]
     pub(crate) fn byte(&mut self, byte: u8) {
         self.bytes.push(byte);
     }
@@ -90,10 +102,17 @@ impl Writer {
     }
 
     /// A length, a count, or a part of an id.
+    #[inline]
     pub fn length(&mut self, length: u64) {
         match length {
             0..0x40 => self.bytes.push(length as u8),
-            0x40..0x4000 => self
+            _ => self.long_length(length),
+        }
+    }
+
+    fn long_length(&mut self, length: u64) {
+        match length {
+            ..0x4000 => self
                 .bytes
                 .extend_from_slice(&[0x40 | (length >> 8) as u8, length as u8]),
             _ => match u32::try_from(length) {
@@ -110,6 +129,7 @@ impl Writer {
     }
 
     /// A string. Small whole numbers are written as such.
+    #[inline]
     pub fn string(&mut self, string: &[u8]) {
         match number_of(string) {
             Some(number) => self.number(number),
@@ -129,6 +149,7 @@ impl Writer {
     }
 
     /// The score of a member.
+    #[inline]
     pub fn score(&mut self, score: f64) {
         self.bytes.extend_from_slice(&score.to_le_bytes());
     }
@@ -171,6 +192,7 @@ impl Writer {
     }
 
     /// A string as it is.
+    #[inline]
     fn plain(&mut self, string: &[u8]) {
         self.length(string.len() as u64);
         self.bytes.extend_from_slice(string);

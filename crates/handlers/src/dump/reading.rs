@@ -39,15 +39,15 @@ pub(super) fn put(
             })
         }),
         Value::Set(members) => keyspace.put_members(db, key, expires_at, |set| {
-            let mut set = SetBuilder::new(set);
+            let mut set = SetBuilder::new(set).expecting(members.len_hint());
             members.for_each(&mut |member| once(set.add(member)))
         }),
         Value::SortedSet(members) => keyspace.put_sorted_set(db, key, expires_at, |set| {
-            let mut set = SortedSetBuilder::new(set);
+            let mut set = SortedSetBuilder::new(set).expecting(members.len_hint());
             members.for_each(&mut |member, score| once(set.set(member, score)))
         }),
         Value::Hash(fields) => keyspace.put_hash(db, key, expires_at, |hash| {
-            let mut hash = HashBuilder::new(hash);
+            let mut hash = HashBuilder::new(hash).expecting(fields.len_hint(stamp.millis()));
             fields.for_each(&mut |field, value, expires_at| {
                 let expires_at = expires_at.map(Timestamp::from_millis);
                 if expires_at.is_some_and(|at| at <= stamp) {

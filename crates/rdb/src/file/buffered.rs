@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Read};
 use super::{DATABASE, EXPIRES_MILLIS, FREQUENCY, File, IDLE};
 use crate::Corrupt;
 use crate::form::Form;
-use crate::payload::{FOOTER_BYTES, VERSION_READ, seal_from};
+use crate::payload::{FOOTER_BYTES, VERSION_READ};
 use crate::reader::Reader;
 
 const UNCOMMON: Corrupt = Corrupt("not a common entry");
@@ -31,20 +31,41 @@ pub struct BufferedEntry<'b> {
 
 impl BufferedEntry<'_> {
     /// The size of its payload.
+    #[inline]
     pub fn payload_bytes(&self) -> usize {
         1 + self.body.len() + FOOTER_BYTES
     }
 
-    /// Appends its value as a payload of [`VERSION_READ`].
+    /// Appends its value as a payload of [`VERSION_READ`]. The checksum is 0, which stands for none: that of the file covers the value.
+    #[inline]
     pub fn write_payload(&self, out: &mut Vec<u8>) {
-        let start = out.len();
         out.push(self.kind);
         out.extend_from_slice(self.body);
-        seal_from(out, start, VERSION_READ);
+        out.extend_from_slice(&VERSION_READ.to_le_bytes());
+        out.extend_from_slice(&[0; 8]);
     }
 }
 
-impl<R: Read> File<&mut BufReader<R>> {
+/// An input that shows the bytes which it has read ahead.
+pub trait Buffered: Read {
+    /// The next bytes, as far as they are there without reading.
+    fn buffered(&self) -> &[u8];
+
+    /// Passes the first `len` of them, as reading them would.
+    fn pass(&mut self, len: usize);
+}
+
+impl<R: Read> Buffered for BufReader<R> {
+    fn buffered(&self) -> &[u8] {
+        self.buffer()
+    }
+
+    fn pass(&mut self, len: usize) {
+        self.consume(len);
+    }
+}
+
+impl<R: Buffered> File<&mut R> {
     /// Visits the common entries that follow in the buffer, until `visit` returns false. Call [`File::next_part`] afterwards.
     ///
     /// The values are visited whole, whatever the file was told to skip or to overflow.
@@ -52,7 +73,7 @@ impl<R: Read> File<&mut BufReader<R>> {
         if self.active_times.is_some() {
             return;
         }
-        let buffer = self.input.buffer();
+        let buffer = self.input.buffered();
         let (mut rest, mut len, mut last_key) = (Reader::new(buffer), 0, None);
         while let Ok(entry) = take_entry(&mut rest, self.db) {
             let wants_more = visit(&entry);
@@ -66,7 +87,7 @@ impl<R: Read> File<&mut BufReader<R>> {
         }
         self.checksum.push(&buffer[..len]);
         self.offset += len as u64;
-        self.input.consume(len);
+        self.input.pass(len);
     }
 }
 
