@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use rdb::auxiliary::Definitions;
-use rdb::{File, FileError, FileWriter, Flavor, Overflow, Part, auxiliary};
+use rdb::{Buffered, File, FileError, FileWriter, Flavor, Overflow, Part, auxiliary};
 use resp::client::request;
 
 use super::{BUFFER_BYTES, Exported, count_key};
@@ -172,7 +172,7 @@ fn call(input: &mut BufReader<Stream>, args: &[&[u8]]) -> Result<String> {
 
 /// Reads the file to its end, and writes its content to `converted` if there is one.
 fn read_file(
-    input: impl Read,
+    input: &mut impl Buffered,
     mut converted: Option<FileWriter<&mut dyn Write>>,
     progress: &mut Progress,
 ) -> Result<Exported> {
@@ -225,6 +225,12 @@ fn read_file(
             Some(Part::SearchIndexes(_)) => bail!("unexpected data of Redis's query engine"),
             Some(Part::MemberTtls(..)) => bail!("unexpected data of KeyDB"),
         }
+        if converted.is_none() {
+            file.visit_buffered(|entry| {
+                tally.add_key(entry.payload_bytes());
+                true
+            });
+        }
         if file.offset() >= shown_at + PROGRESS_BYTES {
             shown_at = file.offset();
             progress.read(exported.tally.keys);
@@ -261,15 +267,31 @@ fn note_auxiliary(name: &[u8], value: &[u8], exported: &mut Exported) -> Result<
 }
 
 /// Writes whatever is read through it.
-struct Tee<'t, R> {
-    input: R,
+struct Tee<'t> {
+    input: &'t mut BufReader<Stream>,
     out: &'t mut dyn Write,
     /// The error of `out`, kept apart from those of the input.
     failure: Option<io::Error>,
 }
 
-impl<R: Read> Read for Tee<'_, R> {
+impl Buffered for Tee<'_> {
+    fn buffered(&self) -> &[u8] {
+        self.input.buffer()
+    }
+
+    fn pass(&mut self, len: usize) {
+        if let Err(error) = self.out.write_all(&self.input.buffer()[..len]) {
+            self.failure = Some(error);
+        }
+        self.input.consume(len);
+    }
+}
+
+impl Read for Tee<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if let Some(error) = &self.failure {
+            return Err(error.kind().into());
+        }
         let read = self.input.read(buffer)?;
         match self.out.write_all(&buffer[..read]) {
             Ok(()) => Ok(read),
