@@ -12,6 +12,7 @@
 //! - `extras`: what only a server's snapshot shows. `unreplicated`: what its stream does not determine.
 //! - `window`: how much is in flight. `ledger`, `presence`, `clocks`, `memory`: keys that the target accepts and then loses.
 //! - `split`, `staging`, `dumps`: values that are too large for one `RESTORE` or `DUMP`. `types`: those that the target lacks.
+//! - `strings`: many short values in one command.
 //! - `verify`, `content`: `--verify`. `rescue`: `--rescue`. `restore`: `piccolo restore`.
 //! - `startup`: a new node loads the file of a Redis.
 
@@ -50,6 +51,7 @@ mod split;
 mod spool;
 mod staging;
 pub mod startup;
+mod strings;
 mod types;
 mod unreplicated;
 mod users;

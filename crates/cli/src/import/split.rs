@@ -6,7 +6,7 @@ use rdb::{Corrupt, Id, Overflow, StreamPart, StreamState, Value, Writer};
 /// A node with 128 MiB of memory restores a value of this size at once.
 pub(super) const WHOLE_BYTES_MAX: usize = 16 << 20;
 /// No encoding inflates less than this to more than a `RESTORE` may always take.
-const UNMEASURED_BYTES_MAX: usize = 64 << 10;
+pub(super) const UNMEASURED_BYTES_MAX: usize = 64 << 10;
 /// The limits of a command with several elements.
 const COMMAND_BYTES: usize = 256 << 10;
 const COMMAND_WORDS: usize = 1000;

@@ -1,4 +1,7 @@
 //! Restores keys, piece by piece.
+//!
+//! A piece of a file is first sent as it is, unless the target had keys of the previous piece. All other keys, and those that this did not
+//! store, are looked up in the target, and then restored or compared.
 
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,13 +18,14 @@ use resp::client::request;
 use super::clocks::{self, Clocks, EARLY_FIELDS};
 use super::ledger::{Ledger, Record, Records};
 use super::source::{PIECE_BYTES, PIECE_KEYS, SCALE_MAX, Server, Work};
-use super::split::is_large;
+use super::split::{UNMEASURED_BYTES_MAX, is_large};
 use super::staging::{Setback, Staging};
+use super::strings::{self, Strings};
 use super::verify::{Found, MISSING, Reader, now_millis};
 use super::window::Scale;
 use super::{News, Side, databases, dumps, presence};
 use crate::control::{Target, refused};
-use crate::link::{Link, Patience, may_pass};
+use crate::link::{Answers, Link, Patience, may_pass};
 use crate::progress;
 use crate::tally::{Tally, shown};
 
@@ -54,8 +58,18 @@ struct Item<'i> {
     expiry: Expiry,
     payload: Cow<'i, [u8]>,
     overflow: Overflow,
-    /// It may have been restored already.
+    /// It may have been restored already, after the target was found to lack it.
     in_doubt: bool,
+    /// It may have been restored already, or the target may have had it before. Only its content can tell.
+    needs_comparison: bool,
+}
+
+/// How [`Worker::send_unchecked`] has sent a key.
+#[derive(Clone, Copy, PartialEq)]
+enum Sent {
+    No,
+    AmongStrings,
+    Alone,
 }
 
 /// See the module.
@@ -67,6 +81,10 @@ pub(super) struct Worker<'s> {
     source: Option<(usize, Link<'s>)>,
     stop: &'s AtomicBool,
     replace: bool,
+    /// The command for [`Strings`], until the target refuses it.
+    strings_command: Option<&'static str>,
+    /// Whether the target had keys of the last piece, as it does while an import resumes.
+    expects_present: bool,
     /// Reads the keys that the target has already.
     reader: Option<Reader<'s>>,
     /// How many values to ask for at once.
@@ -112,6 +130,8 @@ impl<'s> Worker<'s> {
         Ok(Worker {
             databases: databases::count(&mut link)?,
             clocks: Clocks::compare(&mut link)?,
+            strings_command: strings::command(&mut link, replace)?,
+            expects_present: false,
             records: Records::default(),
             requests: Vec::new(),
             target: link,
@@ -172,19 +192,25 @@ impl<'s> Worker<'s> {
                 while !rest.is_empty() {
                     let keys;
                     (keys, rest) = rest.split_at(self.fetched.min(rest.len()));
-                    let items = self.fetch(server, db, keys, tally);
-                    self.restore(db, Side::Source.of(items)?, tally)?;
+                    let mut items = Side::Source.of(self.fetch(server, db, keys, tally))?;
+                    Self::keep_storable(&mut items, tally);
+                    self.restore(db, items, tally)?;
                 }
             }
             Work::Entries { db, mut entries } => {
-                let items = entries.take_all().map(|entry| Item {
+                let mut items = Vec::from_iter(entries.take_all().map(|entry| Item {
                     key: entry.key,
                     expiry: entry.expires_at.map_or(Expiry::Never, Expiry::At),
                     overflow: entry.overflow,
                     payload: entry.payload,
                     in_doubt: false,
-                });
-                self.restore(db, items.collect(), tally)?;
+                    needs_comparison: false,
+                }));
+                Self::keep_storable(&mut items, tally);
+                if !std::mem::take(&mut self.expects_present) {
+                    self.send_unchecked(db, &mut items, tally)?;
+                }
+                self.restore(db, items, tally)?;
             }
             Work::Functions { name, code } => {
                 let mut args: Vec<&[u8]> = vec![b"FUNCTION", b"LOAD"];
@@ -249,20 +275,30 @@ impl<'s> Worker<'s> {
         Ok(items.extract_if(.., is_present).collect())
     }
 
-    /// Counts keys that the target has, and reports those that it has in another state.
+    /// Counts keys that the target has, and reports those that it has in another state. An equal one that this import may have written
+    /// counts as stored.
     fn compare(&mut self, db: u64, items: Vec<Item<'_>>, tally: &mut Tally) -> Result<()> {
         if items.is_empty() {
             return Ok(());
         }
-        let records = Vec::from_iter(items.iter().map(|it| it.record(db, 0, self.clocks)));
+        self.expects_present = true;
+        let records = Vec::from_iter(items.iter().map(|it| {
+            let bytes = usize::from(it.needs_comparison) * it.size_bytes();
+            it.record(db, bytes, self.clocks)
+        }));
         let (keys, ours): (Vec<_>, Vec<_>) = items.into_iter().map(Item::into_found).unzip();
         let differences = self.reader()?.differences(db, &keys, &ours)?;
         for (record, difference) in records.into_iter().zip(differences) {
-            tally.present.add(record.key);
-            match difference.filter(|it| *it != MISSING) {
-                Some(difference) => tally.refuse(&skipped("keys", difference), record.key),
-                None => self.records.push(&record),
+            if let Some(difference) = difference.filter(|it| *it != MISSING) {
+                tally.present.add(record.key);
+                tally.refuse(&skipped("keys", difference), record.key);
+                continue;
             }
+            match record.bytes {
+                0 => tally.present.add(record.key),
+                bytes => tally.add_key(bytes as usize),
+            }
+            self.records.push(&record);
         }
         Ok(())
     }
@@ -324,6 +360,7 @@ impl<'s> Worker<'s> {
                     expiry,
                     payload: payload.into(),
                     in_doubt: false,
+                    needs_comparison: false,
                 }),
                 Err(foreign) => tally.refuse(&foreign.to_string(), key),
             }
@@ -372,9 +409,84 @@ impl<'s> Worker<'s> {
         });
     }
 
+    /// An empty buffer for the requests of these items.
+    fn take_buffer<'i>(&mut self, items: impl Iterator<Item = &'i Item<'i>>) -> Vec<u8> {
+        let size = |item: &Item<'_>| item.key.len() + item.payload.len() + REQUEST_BYTES;
+        let mut bytes = std::mem::take(&mut self.requests);
+        bytes.clear();
+        bytes.reserve_exact(items.map(size).sum());
+        bytes
+    }
+
+    /// Sends the requests in a buffer of [`Worker::take_buffer`].
+    fn ask(&mut self, db: u64, requests: Vec<u8>, count: usize) -> Result<Answers> {
+        let answers = self.target.ask(db, &requests, count)?;
+        if requests.capacity() <= KEPT_REQUEST_BYTES {
+            self.requests = requests;
+        }
+        Ok(answers)
+    }
+
+    /// Sends the small values once, without asking whether the target has their keys, and removes the items that it stores.
+    fn send_unchecked(
+        &mut self,
+        db: u64,
+        items: &mut Vec<Item<'_>>,
+        tally: &mut Tally,
+    ) -> Result<()> {
+        let is_small =
+            |it: &Item<'_>| it.size_bytes() <= UNMEASURED_BYTES_MAX && it.overflow.is_empty();
+        let mut bytes = self.take_buffer(items.iter().filter(|it| is_small(it)));
+        let mut strings = Strings::with_capacity(items.len());
+        let mut ways = Vec::with_capacity(items.len());
+        for item in items.iter() {
+            let may_join = self.strings_command.is_some() && matches!(item.expiry, Expiry::Never);
+            ways.push(if may_join && strings.add(item.key, item.value()) {
+                Sent::AmongStrings
+            } else if is_small(item) && item.request(self.replace, self.clocks, &mut bytes) {
+                Sent::Alone
+            } else {
+                Sent::No
+            });
+        }
+        let has_strings = (self.strings_command).is_some_and(|it| strings.request(it, &mut bytes));
+        drop(strings);
+        let count = ways.iter().filter(|it| **it == Sent::Alone).count() + usize::from(has_strings);
+        let mut answers = self.ask(db, bytes, count)?;
+        let of_strings = answers.replies.pop_if(|_| has_strings);
+        if let Some(Value::Error(text)) = &of_strings
+            && !matches!(verdict(text), Verdict::Later { .. })
+        {
+            self.strings_command = None;
+        }
+        let (mut ways, mut replies) = (ways.into_iter(), answers.replies.iter());
+        items.retain_mut(|item| {
+            let reply = match ways.next() {
+                Some(Sent::AmongStrings) => of_strings.as_ref(),
+                Some(Sent::Alone) => replies.next(),
+                _ => return true,
+            };
+            let is_uncertain = match reply {
+                Some(Value::Simple(_) | Value::Integer(1)) => {
+                    self.note_stored(db, item, tally);
+                    return false;
+                }
+                Some(Value::Error(text)) => {
+                    matches!(verdict(text), Verdict::Later { in_doubt: true })
+                }
+                _ => false,
+            };
+            item.needs_comparison = is_uncertain || answers.repeated;
+            true
+        });
+        Ok(())
+    }
+
     /// Restores keys, those that are not taken again and again.
     fn restore(&mut self, db: u64, mut items: Vec<Item<'_>>, tally: &mut Tally) -> Result<()> {
-        Self::keep_storable(&mut items, tally);
+        if items.is_empty() {
+            return Ok(());
+        }
         let (mut patience, mut present) = (Patience::new(self.stop), Vec::new());
         if !self.replace {
             present = self.take_present(db, &mut items)?;
@@ -398,17 +510,11 @@ impl<'s> Worker<'s> {
             }
         }
         while !items.is_empty() {
-            let size = |item: &Item<'_>| item.key.len() + item.payload.len() + REQUEST_BYTES;
-            let mut bytes = std::mem::take(&mut self.requests);
-            bytes.clear();
-            bytes.reserve_exact(items.iter().map(size).sum());
+            let mut bytes = self.take_buffer(items.iter());
             let count = items.len();
             items.retain(|item| item.request(self.replace, self.clocks, &mut bytes));
             tally.expired += (count - items.len()) as u64;
-            let answers = self.target.ask(db, &bytes, items.len())?;
-            if bytes.capacity() <= KEPT_REQUEST_BYTES {
-                self.requests = bytes;
-            }
+            let answers = self.ask(db, bytes, items.len())?;
             let (before, mut last) = (items.len(), None);
             let mut replies = answers.replies.into_iter();
             let mut fatal = None;
@@ -422,7 +528,7 @@ impl<'s> Worker<'s> {
                 };
                 item.in_doubt |= answers.repeated;
                 if text.starts_with("BUSYKEY") {
-                    if item.in_doubt {
+                    if item.in_doubt && !item.needs_comparison {
                         self.note_stored(db, item, tally);
                     } else {
                         present.push(item.clone());

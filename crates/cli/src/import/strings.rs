@@ -1,0 +1,76 @@
+//! Sends the short strings of a piece that never expire in one `MSET` or `MSETNX`. Running a command costs the target about as much as
+//! storing such a key.
+
+use std::borrow::Cow;
+
+use anyhow::Result;
+use resp::client::request;
+use resp::{Value, encode};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::control::fields;
+use crate::link::Link;
+
+/// The limit for a key and its value together.
+const PAIR_BYTES_MAX: usize = 512;
+const FILTER_BITS: usize = 1 << 16;
+
+/// The command to use, if any. Across shards, `MSETNX` is slower than a `RESTORE` for each key.
+pub(super) fn command(target: &mut Link<'_>, replaces: bool) -> Result<Option<&'static str>> {
+    if replaces {
+        return Ok(Some("MSET"));
+    }
+    let mut bytes = Vec::new();
+    request(&mut bytes, &[b"INFO", b"piccolo"]);
+    let [Value::Bulk(text)] = &target.ask(0, &bytes, 1)?.replies[..] else {
+        return Ok(None);
+    };
+    let shards = fields(&String::from_utf8_lossy(text)).remove("shards");
+    Ok(shards.is_some_and(|it| it == "1").then_some("MSETNX"))
+}
+
+/// The arguments of one command.
+pub(super) struct Strings<'s> {
+    pairs: Vec<(&'s [u8], Cow<'s, [u8]>)>,
+    /// One bit for each hash of a key. The command would not report a key that the file has twice.
+    filter: [u64; FILTER_BITS / 64],
+}
+
+impl<'s> Strings<'s> {
+    pub(super) fn with_capacity(keys: usize) -> Strings<'s> {
+        Strings {
+            pairs: Vec::with_capacity(keys),
+            filter: [0; _],
+        }
+    }
+
+    /// Adds a key with its RDB value. Returns false if that is no short string, or if the key may have been added before.
+    pub(super) fn add(&mut self, key: &'s [u8], value: &'s [u8]) -> bool {
+        let bytes_max = PAIR_BYTES_MAX.checked_sub(key.len());
+        let Some(string) = bytes_max.and_then(|max| rdb::read_string(value, max)) else {
+            return false;
+        };
+        let bit = xxh3_64(key) as usize % FILTER_BITS;
+        let (word, mask) = (&mut self.filter[bit / 64], 1 << (bit % 64));
+        if *word & mask != 0 {
+            return false;
+        }
+        *word |= mask;
+        self.pairs.push((key, string));
+        true
+    }
+
+    /// Appends the request; false if there is no key.
+    pub(super) fn request(&self, command: &str, out: &mut Vec<u8>) -> bool {
+        if self.pairs.is_empty() {
+            return false;
+        }
+        encode::array_header(out, 1 + 2 * self.pairs.len());
+        encode::bulk(out, command.as_bytes());
+        for (key, string) in &self.pairs {
+            encode::bulk(out, key);
+            encode::bulk(out, string);
+        }
+        true
+    }
+}
