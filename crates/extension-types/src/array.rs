@@ -17,7 +17,7 @@ use rdb::{Corrupt, TypeTag, Writer};
 use crate::{Emit, Position, Value, ValueType};
 pub use codec::as_double;
 use tree::Node;
-pub use tree::{Element, Size};
+pub use tree::{Element, SLICE, Size};
 
 /// The highest index. The length of an array is at most one more.
 pub const INDEX_MAX: u64 = u64::MAX - 1;
@@ -69,6 +69,11 @@ impl Array {
         self.root.as_ref().map(|root| root.size).unwrap_or_default()
     }
 
+    /// The number of [slices](SLICE) that have an element.
+    pub fn slices(&self) -> usize {
+        self.root.as_ref().map_or(0, |root| root.slices)
+    }
+
     /// The size of the elements in a range, in logarithmic time.
     pub fn measure(&self, range: RangeInclusive<u64>) -> Size {
         self.root
@@ -83,6 +88,7 @@ impl Array {
     }
 
     /// The elements between two indexes, inclusive. They descend if `from` is the higher one.
+    #[inline]
     pub fn scan(&self, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
         tree::scan(self.root.as_ref(), from, to)
     }

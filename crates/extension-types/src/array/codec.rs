@@ -47,7 +47,12 @@ pub fn as_double(value: &[u8]) -> Option<f64> {
         .filter(|text| text.contains('.'))?
         .parse()
         .ok()?;
-    (number.to_bits() & 3 == 0 && double_text(number) == value).then_some(number)
+    // The same as a comparison with `double_text`, which would allocate.
+    let is_its_text = || {
+        let text = DoubleText::new(number);
+        text.as_bytes() == value || value.strip_suffix(b".0") == Some(text.as_bytes())
+    };
+    (number.to_bits() & 3 == 0 && is_its_text()).then_some(number)
 }
 
 fn as_integer(value: &[u8]) -> Option<i64> {

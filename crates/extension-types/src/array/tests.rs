@@ -55,6 +55,7 @@ fn arrays_and_their_shared_copies_follow_a_model() {
     let index = |rng: &mut Rng| match rng.below(8) {
         0 => (rng.draw() >> rng.below(64)).min(INDEX_MAX),
         1 => INDEX_MAX - rng.below(100),
+        2 => rng.below(20 * SLICE),
         _ => rng.below(700),
     };
     for seed in 0..8 {
@@ -91,6 +92,10 @@ fn arrays_and_their_shared_copies_follow_a_model() {
                 Vec::from_iter(model.range(low..=high).rev().map(|it| (*it.0, &it.1[..])));
             let (count, bytes) = (expected.len(), expected.iter().map(|it| it.1.len()).sum());
             assert_eq!(array.measure(low..=high), Size { count, bytes });
+            assert!(array.scan(low, high).eq(expected.iter().rev().copied()));
+            let mut slices = Vec::from_iter(model.keys().map(|index| index / SLICE));
+            slices.dedup();
+            assert_eq!(array.slices(), slices.len());
             assert!(
                 array.scan(high, low).eq(expected),
                 "seed {seed}, step {step}"

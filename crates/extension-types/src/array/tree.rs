@@ -15,6 +15,9 @@ const LEAF_BYTES_MAX: usize = 4096;
 /// The reference counts of an [`Arc`].
 const ARC_BYTES: usize = 2 * size_of::<usize>();
 
+/// The number of indexes in a *slice*: an aligned range, by which Redis divides an array.
+pub const SLICE: u64 = 4096;
+
 /// An index and its value.
 pub type Element<'a> = (u64, &'a [u8]);
 
@@ -55,6 +58,8 @@ pub(super) struct Node {
     pub(super) last: u64,
     pub(super) size: Size,
     pub(super) memory_bytes: usize,
+    /// The number of slices that have an element.
+    pub(super) slices: usize,
     body: Body,
 }
 
@@ -70,13 +75,17 @@ fn pivot(first: u64, last: u64) -> u64 {
     last & u64::MAX << (first ^ last).ilog2()
 }
 
+fn share_slice(one: u64, other: u64) -> bool {
+    one / SLICE == other / SLICE
+}
+
 fn put_element(packed: &mut Vec<u8>, first: u64, (index, value): Element<'_>) {
     varint::put(packed, index - first);
     varint::put_bytes(packed, value);
 }
 
 /// Takes the next element of a leaf; `None` at its end, or if it is malformed.
-#[inline]
+#[inline(always)]
 pub(super) fn take_element<'a>(packed: &mut &'a [u8], first: u64) -> Option<Element<'a>> {
     let index = first.checked_add(varint::take(packed).ok()?)?;
     Some((index, varint::take_bytes(packed).ok()?))
@@ -105,6 +114,10 @@ impl Node {
             last,
             size,
             memory_bytes: leaf_memory_bytes(&packed),
+            slices: match share_slice(first, last) {
+                true => 1,
+                false => elements.chunk_by(|a, b| share_slice(a.0, b.0)).count(),
+            },
             body: Body::Leaf(Arc::new(packed)),
         }
     }
@@ -115,6 +128,7 @@ impl Node {
             last: 0,
             size: Size::default(),
             memory_bytes: 0,
+            slices: 0,
             body: Body::Fork(halves),
         };
         node.refresh();
@@ -130,6 +144,7 @@ impl Node {
         (self.first, self.last, self.size) = (low.first, high.last, low.size.plus(high.size));
         self.memory_bytes =
             ARC_BYTES + size_of::<[Node; 2]>() + low.memory_bytes + high.memory_bytes;
+        self.slices = low.slices + high.slices - usize::from(share_slice(low.last, high.first));
         if self.size.is_small() {
             *self = Node::build(&Vec::from_iter(low.elements().chain(high.elements())));
         }
@@ -156,6 +171,32 @@ impl Node {
             node = &halves[usize::from(index > halves[0].last)];
         }
         node
+    }
+
+    /// The last leaf that starts at or before `index`, or else the first one.
+    fn leaf_before(&self, index: u64) -> &Node {
+        let mut node = self;
+        while let Body::Fork(halves) = &node.body {
+            node = &halves[usize::from(index >= halves[1].first)];
+        }
+        node
+    }
+
+    /// The bytes of a leaf, without its elements before `index`.
+    fn packed_from(&self, index: u64) -> &[u8] {
+        let (mut packed, mut rest) = (self.packed(), self.packed());
+        while take_element(&mut rest, self.first).is_some_and(|it| it.0 < index) {
+            packed = rest;
+        }
+        packed
+    }
+
+    /// The elements of a leaf in a range.
+    fn elements_in(&self, range: &RangeInclusive<u64>) -> Vec<Element<'_>> {
+        let mut elements = Vec::with_capacity(self.size.count);
+        let reached = self.elements().take_while(|it| it.0 <= *range.end());
+        elements.extend(reached.filter(|it| it.0 >= *range.start()));
+        elements
     }
 
     pub(super) fn get(&self, index: u64) -> Option<&[u8]> {
@@ -224,9 +265,12 @@ impl Node {
             bytes: value.len(),
         });
         let mut rest = if index > self.last { &[] } else { &packed[..] };
+        let mut has_slice = share_slice(self.last, index);
         let replaced = loop {
             let start = packed.len() - rest.len();
-            match take_element(&mut rest, self.first) {
+            let next = take_element(&mut rest, self.first);
+            has_slice |= next.is_some_and(|it| share_slice(it.0, index));
+            match next {
                 Some((found, _)) if found < index => {}
                 Some((found, old)) if found == index => {
                     size.count -= 1;
@@ -247,6 +291,7 @@ impl Node {
         packed.shrink_to_fit();
         (self.last, self.size) = (self.last.max(index), size);
         self.memory_bytes = leaf_memory_bytes(packed);
+        self.slices += usize::from(!has_slice);
         true
     }
 
@@ -266,8 +311,9 @@ impl Node {
                 (false, _) => *self = high.clone(),
             }
         } else {
-            let kept = self.elements().filter(|it| !range.contains(&it.0));
-            *self = Node::build(&Vec::from_iter(kept));
+            let mut kept = self.elements_in(&(0..=u64::MAX));
+            kept.retain(|it| !range.contains(&it.0));
+            *self = Node::build(&kept);
         }
         true
     }
@@ -280,27 +326,34 @@ fn split<'s, 'a>(elements: &'s [Element<'a>], pivot: u64) -> [&'s [Element<'a>];
 }
 
 /// The elements from one index to another, in that direction.
+#[inline]
 pub(super) fn scan(root: Option<&Node>, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
-    let (range, ascends) = (from.min(to)..=from.max(to), from <= to);
-    // Both are stacks.
-    let (mut nodes, mut elements) = (Vec::from_iter(root), Vec::new());
-    std::iter::from_fn(move || {
-        while elements.is_empty() {
-            let node = nodes.pop()?;
-            match &node.body {
-                _ if node.is_outside(&range) => {}
-                Body::Fork(halves) if ascends => nodes.extend(halves.iter().rev()),
-                Body::Fork(halves) => nodes.extend(halves.iter()),
-                Body::Leaf(_) => {
-                    elements.extend(node.elements().filter(|it| range.contains(&it.0)));
-                    if ascends {
-                        elements.reverse();
-                    }
+    // The rest of the current leaf: its bytes when ascending, and a stack of its elements when descending.
+    let (mut packed, mut first, mut stack) = (&[][..], 0, Vec::new());
+    let mut next = Some(from);
+    std::iter::from_fn(
+        #[inline(always)]
+        move || {
+            loop {
+                if let Some(element) = stack.pop() {
+                    return Some(element);
+                }
+                if !packed.is_empty() {
+                    return take_element(&mut packed, first).filter(|it| it.0 <= to);
+                }
+                let (root, at) = root.zip(next)?;
+                if from <= to {
+                    let leaf = root.leaf_at(at);
+                    (packed, first) = (leaf.packed_from(at), leaf.first);
+                    next = (leaf.last < to.min(root.last)).then(|| leaf.last + 1);
+                } else {
+                    let leaf = root.leaf_before(at);
+                    stack = leaf.elements_in(&(to..=at));
+                    next = (leaf.first > to.max(root.first)).then(|| leaf.first - 1);
                 }
             }
-        }
-        elements.pop()
-    })
+        },
+    )
 }
 
 impl Defrag for Node {

@@ -56,7 +56,7 @@ impl Number {
     }
 
     /// The sum; `None` is NaN.
-    #[inline]
+    #[inline(always)]
     fn plus(self, other: Number) -> Option<Number> {
         if let (Number::Integer(one), Number::Integer(other)) = (self, other)
             && let Some(sum) = one.checked_add(other)
@@ -66,6 +66,7 @@ impl Number {
         self.float().add_ieee(other.float()).map(Number::Float)
     }
 
+    #[inline(always)]
     fn compare(self, other: Number) -> Ordering {
         match (self, other) {
             (Number::Integer(one), Number::Integer(other)) => one.cmp(&other),
@@ -73,6 +74,7 @@ impl Number {
         }
     }
 
+    #[inline(always)]
     fn truncate(self) -> Option<i64> {
         match self {
             Number::Integer(integer) => Some(integer),
@@ -81,10 +83,37 @@ impl Number {
     }
 }
 
-#[inline]
-fn number(value: &[u8], meter: &Meter) -> Option<Number> {
-    meter.add(1, Meter::VISIT);
-    (number_of(value).map(Number::Integer)).or_else(|| float(value, meter).map(Number::Float))
+/// Combines the numbers among `values`, until `combine` returns `None`. `start` takes each number until it returns the first result. The
+/// outer `None` of the result means that it never did.
+#[inline(always)]
+fn reduce<'v, T>(
+    values: impl Iterator<Item = (u64, &'v [u8])>,
+    meter: &Meter,
+    start: impl Fn(Number) -> Option<T>,
+    combine: impl Fn(T, Number) -> Option<T>,
+) -> Option<Option<T>> {
+    let (mut result, mut steps, mut has_failed) = (None, 0, false);
+    for (_, value) in values {
+        steps += 2 * Meter::VISIT + value.len() as u64 / 64;
+        let number = match number_of(value) {
+            Some(integer) => Number::Integer(integer),
+            None => match float(value, meter) {
+                Some(float) => Number::Float(float),
+                None => continue,
+            },
+        };
+        let Some(before) = result else {
+            result = start(number);
+            continue;
+        };
+        result = combine(before, number);
+        if result.is_none() {
+            has_failed = true;
+            break;
+        }
+    }
+    meter.add(1, steps);
+    (has_failed || result.is_some()).then_some(result)
 }
 
 fn float(value: &[u8], meter: &Meter) -> Option<Extended> {
@@ -105,9 +134,14 @@ fn float(value: &[u8], meter: &Meter) -> Option<Extended> {
 }
 
 fn number_reply(number: Number, meter: &Meter) -> Reply<'static> {
-    let number = number.float();
-    meter.add(1, number.steps());
-    owned(number.to_significant_digits())
+    meter.add(1, number.float().steps());
+    match number {
+        // Up to 17 digits are printed in full.
+        Number::Integer(integer) if integer.unsigned_abs() < 10_u64.pow(17) => {
+            owned(itoa::Buffer::new().format(integer))
+        }
+        _ => owned(number.float().to_significant_digits()),
+    }
 }
 
 pub(super) fn arop<'k>(
@@ -118,36 +152,37 @@ pub(super) fn arop<'k>(
     let ((from, to), operation) = (bounds(args)?, operation(args)?);
     let array = array(keyspace, args, context)?;
     context.meter.add(2, SEEK);
-    let values = array.scan(from, to).map(|(_, value)| {
-        context.meter.add(1, Meter::VISIT);
-        context.meter.bytes(value.len());
-        value
-    });
-    let number = |value| number(value, context.meter);
-    let number_reply = |number| number_reply(number, context.meter);
+    let (values, meter) = (array.scan(from, to), context.meter);
+    let number_reply = |number| number_reply(number, meter);
     let reply = match operation {
         Operation::Used => Some(array.measure(between((from, to))).count.into()),
-        Operation::Match(wanted) => Some(values.filter(|it| *it == wanted).count().into()),
+        Operation::Match(wanted) => {
+            let (mut count, mut steps) = (0_usize, 0);
+            for (_, value) in values {
+                steps += Meter::VISIT + value.len() as u64 / 64;
+                // The last bytes of most values differ, which saves a call of `memcmp`.
+                count += usize::from(value.last() == wanted.last() && value == wanted);
+            }
+            meter.add(1, steps);
+            Some(count.into())
+        }
         Operation::Sum => {
-            let mut numbers = values.filter_map(number);
-            let sum = numbers
-                .next()
-                .map(|first| numbers.try_fold(first, Number::plus));
+            let sum = reduce(values, meter, Some, Number::plus);
             sum.map(|sum| sum.map_or(Reply::bulk(b"nan"), number_reply))
         }
         Operation::Extreme(order) => {
-            let better = |best, next: Number| {
-                if next.compare(best) == order {
-                    next
-                } else {
-                    best
-                }
+            let better = |best, next: Number| match next.compare(best) == order {
+                true => Some(next),
+                false => Some(best),
             };
-            values.filter_map(number).reduce(better).map(number_reply)
+            let best = reduce(values, meter, Some, better);
+            best.flatten().map(number_reply)
         }
         Operation::Bitwise(combine) => {
-            let integers = values.filter_map(|value| number(value)?.truncate());
-            integers.reduce(combine).map(Reply::Integer)
+            let add =
+                |bits, next: Number| Some(next.truncate().map_or(bits, |it| combine(bits, it)));
+            let bits = reduce(values, meter, Number::truncate, add);
+            bits.flatten().map(Reply::Integer)
         }
     };
     Ok(reply.unwrap_or(Reply::Null))
@@ -155,7 +190,7 @@ pub(super) fn arop<'k>(
 
 pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     /// Parsing a number can take this many times longer than reading it.
-    const PARSE: usize = 32;
+    const PARSE: usize = 8;
     match operation(args) {
         Ok(Operation::Used) | Err(_) => 0,
         Ok(Operation::Match(_)) => effort(range_size(state, args, db)),
@@ -185,6 +220,9 @@ mod tests {
             );
             assert_eq!(one.compare(other), one_float.compare(other_float));
             assert_eq!(one.truncate(), one_float.truncate());
+            let [printed, expected] =
+                [one, Number::Float(one_float)].map(|it| number_reply(it, &Meter::default()));
+            assert_eq!(printed, expected);
         }
         assert_eq!(meter.steps(), 0);
     }

@@ -229,6 +229,11 @@ pub(super) fn argrep<'k>(
             }
         }
     }
+    for predicate in predicates {
+        if let Predicate::Regex(regex) = predicate {
+            regex.keep();
+        }
+    }
     found.finish().map(Reply::Array)
 }
 

@@ -6,14 +6,13 @@
 
 use base::Db;
 use command_spec::argument::{NO_SUCH_KEY, Outcome, SYNTAX, is};
-use command_spec::{Meter, ReadContext, Reply};
-use extension_types::array::{Array, INDEX_MAX};
+use command_spec::{ReadContext, Reply};
+use extension_types::array::{Array, INDEX_MAX, SLICE};
 use keyspace::{Keyspace, ShardState};
 
 use super::indexes::{SEEK, array, index_reply, peek};
 
-/// The number of indexes in a slice, and in a block of slices.
-const SLICE: u64 = 4096;
+/// The number of indexes in a block of slices.
 const BLOCK: u64 = 2048 * SLICE;
 /// A slice with more elements than this is dense.
 const SPARSE_MAX: u64 = 10;
@@ -30,12 +29,18 @@ struct Slices {
     elements: u64,
 }
 
-/// Returns the totals of the dense slices, the totals of the sparse slices, and the number of blocks in use.
-fn survey(array: &Array, meter: &Meter) -> (Slices, Slices, u64) {
+/// The first index in use of each aligned range of `len` indexes that has one. `len` is a power of two.
+fn firsts(array: &Array, len: u64) -> impl Iterator<Item = u64> {
+    let first_from = |index| Some(array.scan(index, INDEX_MAX).next()?.0);
+    std::iter::successors(first_from(0), move |first| {
+        first_from((first | (len - 1)).checked_add(1)?)
+    })
+}
+
+/// Returns the totals of the dense slices and of the sparse slices.
+fn survey(array: &Array) -> (Slices, Slices) {
     let (mut dense, mut sparse) = (Slices::default(), Slices::default());
-    let (mut blocks, mut block, mut next) = (0, None, Some(0));
-    while let Some((first, _)) = next.and_then(|from| array.scan(from, INDEX_MAX).next()) {
-        meter.add(6, SEEK);
+    for first in firsts(array, SLICE) {
         let end = first | (SLICE - 1);
         let elements = array.measure(first..=end).count as u64;
         let (slices, capacity) = if elements <= SPARSE_MAX {
@@ -50,10 +55,8 @@ fn survey(array: &Array, meter: &Meter) -> (Slices, Slices, u64) {
         slices.count += 1;
         slices.capacity += capacity;
         slices.elements += elements;
-        blocks += u64::from(block.replace(first / BLOCK) != block);
-        next = end.checked_add(1);
     }
-    (dense, sparse, blocks)
+    (dense, sparse)
 }
 
 pub(super) fn arinfo<'k>(
@@ -67,11 +70,14 @@ pub(super) fn arinfo<'k>(
         _ => return Err(SYNTAX),
     };
     let array = array(keyspace, args, context)?;
-    let (dense, sparse, blocks) = survey(array, context.meter);
+    context.meter.add(6 * array.slices(), SEEK);
     let (directory, blocks) = match array.end() {
         0 => return Err(NO_SUCH_KEY),
         end @ ..=BLOCK => (end.div_ceil(SLICE), 0),
-        _ => (blocks.max(4), blocks),
+        _ => {
+            let blocks = firsts(array, BLOCK).count() as u64;
+            (blocks.max(4), blocks)
+        }
     };
     let cursor = if array.cursor > INDEX_MAX {
         0
@@ -82,12 +88,13 @@ pub(super) fn arinfo<'k>(
         ("count", array.size().count.into()),
         ("len", index_reply(array.end())),
         ("next-insert-index", index_reply(cursor)),
-        ("slices", index_reply(dense.count + sparse.count)),
+        ("slices", array.slices().into()),
         ("directory-size", index_reply(directory.next_power_of_two())),
         ("super-dir-entries", index_reply(blocks)),
         ("slice-size", index_reply(SLICE)),
     ];
     if is_full {
+        let (dense, sparse) = survey(array);
         let ratio = |sum: u64, count: u64| Reply::Double(sum as f64 / count.max(1) as f64);
         fields.extend([
             ("dense-slices", index_reply(dense.count)),
@@ -105,5 +112,6 @@ pub(super) fn arinfo<'k>(
 
 pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     let array = peek(state, args, db);
-    array.size().count.min((array.end() / SLICE) as usize) * SLICE_EFFORT
+    let len = if args.len() > 2 { SLICE } else { BLOCK };
+    array.slices().min((array.end() / len) as usize) * SLICE_EFFORT
 }

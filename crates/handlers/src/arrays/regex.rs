@@ -4,6 +4,8 @@
 //! (`Hir`). `regex-automata` then matches in linear time. Size limits and `Meter` steps are computed from the pattern, not from the
 //! compiled automaton, so they do not change with the version of either library.
 
+use std::cell::RefCell;
+
 use command_spec::{Meter, Reply};
 use regex_automata::Input;
 use regex_automata::hybrid::dfa::{self, DFA};
@@ -27,6 +29,16 @@ const CACHE_CLEARS: usize = 2;
 const COMPILE_STEPS: u64 = 5_000;
 const UNIT_STEPS: u64 = 200;
 
+/// A thread keeps this many compiled patterns for later calls, if their size and the memory of their cached states are within these limits.
+const KEPT_MAX: usize = 8;
+const KEPT_SIZE_MAX: u64 = 256;
+const KEPT_CACHE_BYTES_MAX: usize = 32 << 10;
+
+thread_local! {
+    /// The least recently used comes first.
+    static KEPT: RefCell<Vec<Regex>> = const { RefCell::new(Vec::new()) };
+}
+
 const TOO_COMPLEX: Reply<'static> =
     Reply::refusal("ERR regular expression is too complex; use less nesting or repetition");
 
@@ -39,6 +51,8 @@ fn invalid<T>(reason: &str) -> Parsed<T> {
 }
 
 pub(super) struct Regex {
+    pattern: Box<[u8]>,
+    ignores_case: bool,
     /// A lazy DFA, which takes one step per byte as long as its states fit in its cache.
     automaton: Option<Box<(DFA, dfa::Cache)>>,
     simulation: Box<(PikeVM, pikevm::Cache)>,
@@ -47,7 +61,7 @@ pub(super) struct Regex {
 }
 
 impl Regex {
-    /// Compiles a pattern, and deducts its size from `size_left`.
+    /// Compiles a pattern, and deducts its size from `size_left`. One that was [kept](Regex::keep) is reused, and charged the same.
     pub(super) fn compile(
         pattern: &[u8],
         ignores_case: bool,
@@ -55,9 +69,21 @@ impl Regex {
         meter: &Meter,
     ) -> Parsed<Regex> {
         meter.add(pattern.len(), UNIT_STEPS);
+        let mut charge = |size: u64| -> Parsed<()> {
+            *size_left = size_left.checked_sub(size).ok_or(TOO_COMPLEX)?;
+            meter.add(1, COMPILE_STEPS + size * UNIT_STEPS);
+            Ok(())
+        };
+        let kept = KEPT.with_borrow_mut(|kept| {
+            let is_same = |it: &Regex| *it.pattern == *pattern && it.ignores_case == ignores_case;
+            let at = kept.iter().position(is_same)?;
+            Some(kept.remove(at))
+        });
+        if let Some(regex) = kept {
+            return charge(regex.size).map(|()| regex);
+        }
         let Tree { hir, size, .. } = parse(pattern, ignores_case)?;
-        *size_left = size_left.checked_sub(size).ok_or(TOO_COMPLEX)?;
-        meter.add(1, COMPILE_STEPS + size * UNIT_STEPS);
+        charge(size)?;
         let config = thompson::Config::new()
             .utf8(false)
             .nfa_size_limit(None)
@@ -71,6 +97,8 @@ impl Regex {
         let machine = PikeVM::new_from_nfa(nfa).map_err(|_| TOO_COMPLEX)?;
         let cache = machine.create_cache();
         Ok(Regex {
+            pattern: pattern.into(),
+            ignores_case,
             automaton: automaton.ok().map(|it| {
                 let cache = it.create_cache();
                 Box::new((it, cache))
@@ -80,7 +108,22 @@ impl Regex {
         })
     }
 
-    /// Matches with the DFA; `None` if the DFA gives up, which depends on the version of the library.
+    /// Keeps it for this thread's later calls, if it is small and its DFA has never run out of memory.
+    pub(super) fn keep(self) {
+        let is_small = self.automaton.as_deref().is_some_and(|(_, cache)| {
+            cache.clear_count() == 0 && cache.memory_usage() <= KEPT_CACHE_BYTES_MAX
+        });
+        if is_small && self.size <= KEPT_SIZE_MAX {
+            KEPT.with_borrow_mut(|kept| {
+                if kept.len() == KEPT_MAX {
+                    kept.remove(0);
+                }
+                kept.push(self);
+            });
+        }
+    }
+
+    /// Matches with the DFA; `None` if the DFA gives up, which depends on the version of the library and on its cached states.
     pub(super) fn match_in_one_pass(&mut self, value: &[u8]) -> Option<bool> {
         let (automaton, cache) = self.automaton.as_deref_mut()?;
         let found = automaton.try_search_fwd(cache, &Input::new(value).earliest(true));
@@ -432,5 +475,25 @@ impl<'p> Parser<'p> {
             }
         }
         Ok(scope.class(&ranges, is_negated))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kept_pattern_matches_and_is_charged_like_a_new_one() {
+        let run = |ignores_case| {
+            let (meter, mut size_left) = (Meter::default(), SIZE_MAX);
+            let mut regex = Regex::compile(b"^a+$", ignores_case, &mut size_left, &meter).unwrap();
+            let found = [b"aa", b"aA"].map(|value| regex.match_in_one_pass(value).unwrap());
+            regex.keep();
+            (found, size_left, meter.steps())
+        };
+        let new = [false, true].map(run);
+        assert_eq!(new.map(|it| it.0), [[true, false], [true, true]]);
+        assert_eq!([false, true].map(run), new);
+        assert_eq!(KEPT.with_borrow(Vec::len), 2);
     }
 }
