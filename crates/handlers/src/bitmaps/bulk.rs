@@ -2,21 +2,72 @@
 
 use std::cmp::Reverse;
 
-use fearless_simd::{Level, dispatch};
+use fearless_simd::prelude::*;
+use fearless_simd::{Level, dispatch, u8x32, u64x4};
 
 /// `BITOP ONE` combines this many bytes of all sources at a time, so that its intermediate results stay in the first-level cache.
 const BLOCK_BYTES: usize = 8 << 10;
 
 /// The number of bits that are set.
 pub(super) fn count_ones(bytes: &[u8]) -> usize {
-    let (words, rest) = bytes.as_chunks::<8>();
-    dispatch!(Level::new(), _ => {
+    let (blocks, rest) = bytes.as_chunks::<512>();
+    let (words, rest) = rest.as_chunks::<8>();
+    dispatch!(Level::new(), simd => {
         let mut count: usize = rest.iter().map(|byte| byte.count_ones() as usize).sum();
         for word in words {
             count += u64::from_ne_bytes(*word).count_ones() as usize;
         }
+        if !blocks.is_empty() {
+            count += count_in_blocks(simd, blocks);
+        }
         count
     })
+}
+
+// The following functions must be inlined into `dispatch!`, which enables the instructions that they use.
+
+/// Adds vectors with a tree of carry-save adders, so that only one in 16 needs a population count. Source: Muła, Kurz and Lemire, "Faster
+/// Population Counts Using AVX2 Instructions", 2018.
+#[inline(always)]
+fn count_in_blocks<S: Simd>(simd: S, blocks: &[[u8; 512]]) -> usize {
+    // Bit `b` of `digits[d]` is the binary digit `d` of the number of vectors that had bit `b` set.
+    let (mut digits, mut count) = ([u64x4::splat(simd, 0); 4], u64x4::splat(simd, 0));
+    for block in blocks {
+        let [ones, twos, fours, eights] = &mut digits;
+        let first = add_four(simd, ones, twos, &block[..128]);
+        let second = add_four(simd, ones, twos, &block[128..256]);
+        let low = add_two(fours, first, second);
+        let first = add_four(simd, ones, twos, &block[256..384]);
+        let second = add_four(simd, ones, twos, &block[384..]);
+        let high = add_two(fours, first, second);
+        count += add_two(eights, low, high).count_ones();
+    }
+    for digit in digits.into_iter().rev() {
+        count = count + count + digit.count_ones();
+    }
+    count.reduce_sum() as usize
+}
+
+/// Adds two vectors to a digit, and returns the carry.
+#[inline(always)]
+fn add_two<S: Simd>(digit: &mut u64x4<S>, one: u64x4<S>, other: u64x4<S>) -> u64x4<S> {
+    let odd = one ^ other;
+    let carry = one & other | *digit & odd;
+    *digit ^= odd;
+    carry
+}
+
+/// Adds the four vectors of `bytes` to the lowest two digits, and returns the carry.
+#[inline(always)]
+fn add_four<S: Simd>(simd: S, ones: &mut u64x4<S>, twos: &mut u64x4<S>, bytes: &[u8]) -> u64x4<S> {
+    let low = add_two(ones, load(simd, &bytes[..32]), load(simd, &bytes[32..64]));
+    let high = add_two(ones, load(simd, &bytes[64..96]), load(simd, &bytes[96..]));
+    add_two(twos, low, high)
+}
+
+#[inline(always)]
+fn load<S: Simd>(simd: S, bytes: &[u8]) -> u64x4<S> {
+    u8x32::from_slice(simd, bytes).bitcast()
 }
 
 /// A number of leading bytes that equal `byte`. Fewer than 8 more follow.
