@@ -409,7 +409,7 @@ fn set_id(
             "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
         ));
     }
-    if Some(last_id) < stream.last_entry() {
+    if stream.has_entry_after(last_id) {
         return Err(Reply::refusal(
             "ERR The ID specified in XSETID is smaller than the target stream top item",
         ));

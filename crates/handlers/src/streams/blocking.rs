@@ -106,7 +106,7 @@ pub fn runs_first(keyspace: &Keyspace, db: Db, args: &[&[u8]], now: Timestamp) -
         else {
             return true;
         };
-        if Some(group.last_id()) < stream.last_entry() {
+        if stream.has_entry_after(group.last_id()) {
             return false;
         }
         let seen_at = group.consumer(consumer).map(|consumer| consumer.seen_at);

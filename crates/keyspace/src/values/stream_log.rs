@@ -221,6 +221,11 @@ impl StreamLog {
         self.nodes.last().map(Node::last_live)
     }
 
+    /// Whether some entry has a greater id. Unlike [`StreamLog::last_entry`], this rarely has to search the last node.
+    pub fn has_entry_after(&self, id: StreamId) -> bool {
+        id < self.last_id && Some(id) < self.last_entry()
+    }
+
     fn change_node<R>(&mut self, rank: usize, change: impl FnOnce(&mut Node) -> R) -> R {
         let (before, after, result) = self.nodes.change(rank, |node| {
             let before = node.memory_bytes();
@@ -395,7 +400,7 @@ impl StreamLog {
         entries_added: Option<u64>,
         max_deleted_id: Option<StreamId>,
     ) {
-        assert!(self.last_entry() <= Some(id), "ids ascend");
+        assert!(!self.has_entry_after(id), "ids ascend");
         self.last_id = id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
