@@ -162,30 +162,32 @@ fn intersection<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter
 }
 
 fn union<'k>(keyspace: &Keyspace, sets: &[Option<Set<'k>>], meter: &Meter) -> Combined<'k> {
-    transient::charge(
-        keyspace,
-        meter,
-        sets.iter().flatten().map(Set::len).sum(),
-        0,
-    )?;
-    let largest = sets.iter().flatten().map(Set::len).max().unwrap_or(0);
-    let for_each = |visit: &mut dyn FnMut(Element<'k>)| {
-        for set in sets.iter().flatten() {
+    /// Up to this many sets, looking up each member in the earlier sets is quicker than building a table of all members, unless one of
+    /// those sets is packed.
+    const PROBED_MAX: usize = 3;
+    let sets = Vec::from_iter(sets.iter().flatten().copied());
+    transient::charge(keyspace, meter, sets.iter().map(Set::len).sum(), 0)?;
+    let largest = sets.iter().map(Set::len).max().unwrap_or(0);
+    if sets.len() <= PROBED_MAX && !sets.iter().rev().skip(1).any(Set::is_packed) {
+        let mut probes = Probes::new(keyspace, sets.iter().copied().map(AnySet::Plain));
+        let mut all = Vec::with_capacity(largest);
+        for (at, set) in sets.iter().enumerate() {
             set.for_each(&mut |member| {
                 meter.element(member, Meter::INSERT);
-                visit(member);
+                if (0..at).all(|earlier| probes.score(earlier, member).is_none()) {
+                    all.push(member);
+                }
             });
         }
-    };
-    if sets.iter().flatten().count() == 1 {
-        let mut all = Vec::with_capacity(largest);
-        for_each(&mut |member| all.push(member));
         return Ok(all);
     }
     let mut all = Distinct::with_capacity(keyspace, largest);
-    for_each(&mut |member| {
-        all.insert(member);
-    });
+    for set in sets {
+        set.for_each(&mut |member| {
+            meter.element(member, Meter::INSERT);
+            all.insert(member);
+        });
+    }
     Ok(all.into_elements())
 }
 
@@ -246,12 +248,16 @@ fn store(
     combine: Combine,
 ) -> Outcome<'static> {
     let sets = sets(keyspace, context.db, &args[2..], context.stamp)?;
-    let members = combine(keyspace, &sets, context.meter)?.into_iter();
-    transient::charge_copy(keyspace, context.meter, members.as_slice().iter().copied())?;
+    let found = combine(keyspace, &sets, context.meter)?;
+    transient::charge_copy(keyspace, context.meter, found.iter().copied())?;
     // Copy the members, because the destination may be one of the source sets.
-    let members: Vec<Vec<u8>> = members
-        .map(|member| member.to_bytes().into_owned())
-        .collect();
+    let mut bytes = Vec::with_capacity(found.iter().map(|member| member.len()).sum());
+    for member in &found {
+        member.with_bytes(|member| bytes.extend_from_slice(member));
+    }
+    let mut rest = &bytes[..];
+    let copy = |member: Element<'_>| rest.split_off(..member.len()).expect("it was copied");
+    let members: Vec<&[u8]> = found.into_iter().map(copy).collect();
     let Some(first) = members.first() else {
         delete(keyspace, context.db, args[1]);
         return Ok(Reply::ZERO);

@@ -71,7 +71,7 @@ impl<'k> Set<'k> {
     }
 
     /// Whether the set has the `listpack` encoding.
-    pub(crate) fn is_packed(&self) -> bool {
+    pub fn is_packed(&self) -> bool {
         matches!(self.form, Form::Packed(_))
     }
 
