@@ -90,7 +90,7 @@ impl<'k> Element<'k> {
 }
 
 /// Parses an integer in canonical form: no `+` sign, leading zeros or spaces.
-#[inline]
+#[inline(always)]
 pub fn number_of(bytes: &[u8]) -> Option<i64> {
     let (negative, digits) = match bytes.strip_prefix(b"-") {
         Some(digits) => (true, digits),
@@ -409,7 +409,13 @@ impl<'b> Packed<'b> {
     /// The offsets at which the content and the tail of the element at `offset` end.
     #[inline(always)]
     fn ends(&self, offset: usize) -> (usize, usize) {
-        match usize::from(SIZES[usize::from(self.bytes[offset])]) {
+        let head = self.bytes[offset];
+        // A search waits for each size in turn, so the size of the most common kind of element is computed rather than loaded.
+        if (SHORT_STRING..SMALL_NUMBER).contains(&head) {
+            let end = offset + usize::from(head) - usize::from(SHORT_STRING - 1);
+            return (end, end + 1);
+        }
+        match usize::from(SIZES[usize::from(head)]) {
             0 => {
                 let len = body_len(&self.bytes[offset..]).expect("elements are whole");
                 (offset + len, offset + len + tail_len(len))

@@ -49,6 +49,23 @@ pub(crate) fn find<'k>(packed: Packed<'k>, field: &[u8]) -> Option<Triple<'k>> {
     Some(Triple::at(packed, packed.find(&Encoded::of(field), 3)?))
 }
 
+/// The offset of the first triple that has no expiry, or one for which `is_before` is false; otherwise the end.
+pub(crate) fn partition_point(packed: Packed<'_>, is_before: impl Fn(Timestamp) -> bool) -> usize {
+    // A new expiry is usually the latest.
+    if last_expiry(packed).is_some_and(&is_before) {
+        return packed.end();
+    }
+    let mut offset = packed.start();
+    while offset < packed.end() {
+        let (expiry, next) = packed.at(packed.after(packed.after(offset)));
+        if !expiry_of(expiry).is_some_and(&is_before) {
+            break;
+        }
+        offset = next;
+    }
+    offset
+}
+
 /// When the last field expires; `None` if some field never does.
 pub(crate) fn last_expiry(packed: Packed<'_>) -> Option<Timestamp> {
     let last = (packed.len() > 0).then(|| packed.before(packed.end()))?;

@@ -114,9 +114,10 @@ impl<'a> HashMut<'a> {
 
     /// Sets or clears the expiry of a field, as [`HashMut::set_with_expiry`] would; false when the field is absent.
     pub fn set_expiry(&mut self, field: &[u8], expires_at: Option<Timestamp>) -> bool {
-        if self.get(field).is_none() {
+        let Some(value) = self.get(field) else {
             return false;
-        }
+        };
+        let packed_value = self.value.run().map(|_| value.to_bytes().into_owned());
         self.touch(field);
         let expires_at = expires_at.map(|at| at.min(FIELD_EXPIRY_MAX));
         if let Some(at) = expires_at {
@@ -131,9 +132,9 @@ impl<'a> HashMut<'a> {
             .save_member_if(field, |old| old.expires_at() != expires_at);
         if let Some(Object::Members(members)) = self.value.object_mut() {
             members.set_expiry(hasher, field, expires_at);
-        } else if self.value.entry().may_have_field_expiry() {
-            let value = self.get(field).expect("the field is there");
-            let value = value.to_bytes().into_owned();
+        } else if let Some(value) = packed_value
+            && self.value.entry().may_have_field_expiry()
+        {
             self.set_triple(field, &value, expires_at.map_or(Expiry::Clear, Expiry::At));
         }
         true
@@ -222,7 +223,7 @@ impl<'a> HashMut<'a> {
         let old = old.map(|triple| (triple.range, triple.expires_at));
         let old_expiry = old.as_ref().map(|(_, expires_at)| *expires_at);
         let expires_at = expiry.applied_to(old_expiry.flatten(), self.stamp);
-        let mut new = Vec::new();
+        let mut new = Vec::with_capacity(field.len() + value.len() + 16);
         let pair = (Element::Bytes(field), Element::Bytes(value));
         triples::push(pair, expires_at, &mut new);
         match old {
@@ -234,11 +235,9 @@ impl<'a> HashMut<'a> {
             None => {}
         }
         let packed = self.value.packed();
-        let next = expires_at.and_then(|at| {
-            let stays_before = |other| other < at || self.is_loading && other == at;
-            triples::iter(packed).find(|triple| !triple.expires_at.is_some_and(stays_before))
+        let offset = expires_at.map_or(packed.end(), |at| {
+            triples::partition_point(packed, |other| other < at || self.is_loading && other == at)
         });
-        let offset = next.map_or(packed.end(), |triple| triple.range.start);
         self.value.edit(offset..offset, 0, &new, 3);
         old_expiry
     }
