@@ -31,7 +31,7 @@ impl DoubleText {
         } else if magnitude <= INTEGER_MAX && magnitude as i64 as f64 == magnitude {
             text.push_integer(magnitude as u64);
         } else {
-            let (digits, exponent) = grisu2(magnitude);
+            let (digits, exponent) = short_decimal(magnitude).unwrap_or_else(|| grisu2(magnitude));
             text.push_decimal(digits, exponent);
         }
         text
@@ -127,9 +127,37 @@ static POWERS: [Power; 87] = {
     powers
 };
 
+/// The result of [`grisu2`] for most numbers from 2^-10 to 2^29 that have up to six decimal places, in a fraction of its time.
+///
+/// The interval that parses back to a double holds at most one decimal of up to 15 digits. Grisu2 finds it unless it lies at the very edge.
+fn short_decimal(number: f64) -> Option<(u64, i32)> {
+    const SCALE: u128 = 1_000_000;
+    let (fraction, shift) = (
+        number.to_bits() % HIDDEN_BIT,
+        1075 - (number.to_bits() >> 52) as i32,
+    );
+    // Below a power of two, the interval is narrower.
+    if !(24..=62).contains(&shift) || fraction == 0 {
+        return None;
+    }
+    // In these units, the neighbouring doubles are `SCALE` away.
+    let scaled = u128::from(fraction | HIDDEN_BIT) * SCALE;
+    let nearest = (scaled + (1 << (shift - 1))) >> shift;
+    if scaled.abs_diff(nearest << shift) > SCALE * 48 / 100 {
+        return None;
+    }
+    let (mut digits, mut exponent) = (nearest as u64, -6);
+    while digits.is_multiple_of(10) {
+        (digits, exponent) = (digits / 10, exponent + 1);
+    }
+    Some((digits, exponent))
+}
+
+/// The leading bit of a mantissa, which a double does not store.
+const HIDDEN_BIT: u64 = 1 << 52;
+
 /// Digits and a decimal exponent that parse back to a positive, finite number.
 fn grisu2(number: f64) -> (u64, i32) {
-    const HIDDEN_BIT: u64 = 1 << 52;
     let fraction = number.to_bits() % HIDDEN_BIT;
     let (mantissa, binary) = match (number.to_bits() >> 52) as i32 {
         0 => (fraction, -1074),
@@ -193,6 +221,20 @@ mod tests {
         }
         assert_eq!(text(1e23), "99999999999999990000000");
         assert_eq!(text(605.691_44), "605.6914399999999");
+    }
+
+    #[test]
+    fn short_decimals_have_the_digits_of_grisu2() {
+        let (mut rng, mut found) = (crate::Rng::new(1), 0);
+        for _ in 0..500_000 {
+            let digits = (rng.draw() >> (10 + rng.below(54))).max(1);
+            let number = digits as f64 / 10_u64.pow(rng.below(8) as u32) as f64;
+            if let Some(short) = short_decimal(number) {
+                assert_eq!(short, grisu2(number), "{number}");
+                found += 1;
+            }
+        }
+        assert!(found > 200_000);
     }
 
     #[test]
