@@ -165,7 +165,7 @@ impl Node {
     }
 
     /// Reads it.
-    #[inline]
+    #[inline(always)]
     pub fn view(&self) -> View<'_> {
         View(match &self.0 {
             Form::Text(text) => Seen::Text(text),

@@ -3,49 +3,73 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+const ONES: u64 = u64::MAX / 255;
+
+/// The lowest set bit of the result is in the first of eight bytes that equals `byte`.
+#[inline(always)]
+fn mark(word: u64, byte: u8) -> u64 {
+    let word = word ^ (ONES * u64::from(byte));
+    word.wrapping_sub(ONES) & !word & ONES << 7
+}
+
+/// The position and the value of the first byte from `at` on that `marks` finds, which tests eight at a time.
+#[inline(always)]
+fn find(text: &[u8], mut at: usize, marks: impl Fn(u64) -> u64) -> Option<(usize, u8)> {
+    while let Some(word) = text.get(at..)?.first_chunk() {
+        let found = marks(u64::from_le_bytes(*word));
+        if found != 0 {
+            let offset = found.trailing_zeros() as usize / 8;
+            return Some((at + offset, word[offset]));
+        }
+        at += 8;
+    }
+    loop {
+        let byte = *text.get(at)?;
+        if marks(byte.into()) as u8 != 0 {
+            return Some((at, byte));
+        }
+        at += 1;
+    }
+}
+
 /// The end of the string whose quote is at `start`, or of the text if it has none.
-#[inline]
+#[inline(always)]
 pub(crate) fn string_end(text: &[u8], start: usize) -> usize {
-    const ONES: u64 = u64::MAX / 255;
     let mut at = start + 1;
-    while at < text.len() {
-        if let Some(word) = text[at..].first_chunk() {
-            // The lowest set bit marks the first of eight bytes that is a quote or a backslash.
-            let find = |byte: u8| {
-                let word = u64::from_le_bytes(*word) ^ (ONES * u64::from(byte));
-                word.wrapping_sub(ONES) & !word & ONES << 7
-            };
-            let found = find(b'"') | find(b'\\');
-            if found == 0 {
-                at += 8;
-                continue;
-            }
-            at += found.trailing_zeros() as usize / 8;
+    while let Some((found, byte)) = find(text, at, |word| mark(word, b'"') | mark(word, b'\\')) {
+        if byte == b'"' {
+            return found + 1;
         }
-        match text[at] {
-            b'"' => return at + 1,
-            b'\\' => at += 2,
-            _ => at += 1,
-        }
+        at = found + 2;
     }
     text.len()
 }
 
-/// The end of the value that starts at `at`.
-#[inline]
-pub(crate) fn value_end(text: &[u8], mut at: usize) -> usize {
-    let mut depth = 0_usize;
-    while let Some(byte) = text.get(at) {
-        match byte {
-            b'"' => at = string_end(text, at) - 1,
-            b',' | b']' | b'}' if depth == 0 => break,
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth -= 1,
-            _ => {}
+/// The end of the canonical array or object whose bracket is at `start`.
+fn container_end(text: &[u8], start: usize) -> usize {
+    // With this bit, square brackets read as braces. Canonical text has no control character that would read as a quote.
+    const CASE: u8 = b'{' ^ b'[';
+    let marks = |word| {
+        let word = word | (ONES * u64::from(CASE));
+        mark(word, b'"') | mark(word, b'{') | mark(word, b'}')
+    };
+    let (mut at, mut depth) = (start + 1, 1);
+    while depth > 0 {
+        let (found, byte) = find(text, at, marks).expect("the text is canonical");
+        at = found + 1;
+        match byte | CASE {
+            b'{' => depth += 1,
+            b'}' => depth -= 1,
+            _ => at = string_end(text, found),
         }
-        at += 1;
     }
     at
+}
+
+/// Whether two texts are equal. Names and numbers that differ usually do so in their length or last byte, which saves a call of `memcmp`.
+#[inline(always)]
+pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len() && one.last() == other.last() && one == other
 }
 
 /// The numbers of a text, in their order. It may have white space, and be malformed after the last one that is taken.
@@ -79,31 +103,68 @@ pub(crate) struct Spans<'a> {
 }
 
 impl<'a> Spans<'a> {
+    #[inline(always)]
     pub(crate) fn new(text: &'a str) -> Spans<'a> {
-        let at = if text.starts_with(['[', '{']) {
-            1
-        } else {
-            text.len()
+        let at = match text.as_bytes() {
+            [b'[' | b'{', ..] => 1,
+            _ => text.len(),
         };
         Spans { text, at }
+    }
+
+    /// The ranges of the next child's name and value.
+    #[inline(always)]
+    fn advance(&mut self) -> Option<(Range<usize>, Range<usize>)> {
+        let (bytes, mut start, mut name) = (self.text.as_bytes(), self.at, 0..0);
+        if start + 1 >= bytes.len() {
+            return None;
+        }
+        if bytes[0] == b'{' {
+            start = string_end(bytes, start) + 1;
+            name = self.at + 1..start - 2;
+        }
+        let end = match bytes[start] {
+            b'"' => string_end(bytes, start),
+            b'[' | b'{' => container_end(bytes, start),
+            _ => find(bytes, start, |word| mark(word, b',')).map_or(bytes.len() - 1, |it| it.0),
+        };
+        self.at = end + 1;
+        Some((name, start..end))
+    }
+
+    /// Skips up to `most` children, and returns the rest and the number skipped.
+    pub(crate) fn pass(mut self, most: usize) -> (Spans<'a>, usize) {
+        let mut count = 0;
+        while count < most && self.advance().is_some() {
+            count += 1;
+        }
+        (self, count)
+    }
+
+    /// Where the next child starts. After the last child, that is the end of the text.
+    pub(crate) fn position(&self) -> usize {
+        self.at
+    }
+
+    /// The range of the value of an object's member.
+    pub(crate) fn member(object: &str, escaped: &str) -> Option<Range<usize>> {
+        let mut spans = Spans::new(object);
+        loop {
+            let (name, value) = spans.advance()?;
+            if is_same(&object.as_bytes()[name], escaped.as_bytes()) {
+                return Some(value);
+            }
+        }
     }
 }
 
 impl<'a> Iterator for Spans<'a> {
     type Item = (&'a str, Range<usize>);
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
-        let (bytes, mut start, mut name) = (self.text.as_bytes(), self.at, "");
-        if start + 1 >= bytes.len() {
-            return None;
-        }
-        if bytes[0] == b'{' {
-            start = string_end(bytes, start) + 1;
-            name = &self.text[self.at + 1..start - 2];
-        }
-        self.at = value_end(bytes, start) + 1;
-        Some((name, start..self.at - 1))
+        let (name, value) = self.advance()?;
+        Some((&self.text[name], value))
     }
 }
 

@@ -248,7 +248,7 @@ pub(crate) struct Iter<'a, T> {
 impl<'a, T: Item> Iterator for Iter<'a, T> {
     type Item = &'a T;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<&'a T> {
         if self.run.is_empty() {
             self.run = self.vector.run(self.next);

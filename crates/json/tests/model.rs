@@ -177,3 +177,33 @@ fn damaged_input_is_refused_or_read_consistently() {
         }
     }
 }
+
+#[test]
+fn a_search_finds_and_counts_what_single_comparisons_do() {
+    let long = format!("\"{}\"", "x".repeat(5000));
+    let texts = r#"0 0.0 -0.0 10 10.0 1.5 null true "1.5" "a\"," [] [0.0] {"a":[1,"]"]} 18446744073709551615"#;
+    let texts = Vec::from_iter(texts.split(' ').chain([&*long]));
+    let rng = &mut Rng::new(1);
+    for _ in 0..300 {
+        // The first choice makes packed arrays, and the second mostly texts.
+        let choices = *rng.pick(&[&texts[1..3], &texts[..texts.len() - 1], &texts[..]]);
+        let len = *rng.pick(&[0, 3, 30, 500]);
+        let elements = Vec::from_iter((0..len).map(|_| *rng.pick(choices)));
+        let array = parse(&format!("[{}]", elements.join(",")));
+        let (array, sought) = (array.view(), parse(texts[rng.index(texts.len())]));
+        let range = rng.index(len + 1)..rng.index(len + 3);
+        let [mut work, mut expected_work] = [(); 2].map(|()| json::Work::within(usize::MAX));
+        let mut children = range.clone().zip(array.children_from(range.start));
+        let expected = children.find(|it| {
+            it.1.value
+                .equals(sought.view(), &mut expected_work)
+                .unwrap()
+        });
+        let found = array.position(range, sought.view(), &mut work).unwrap();
+        assert_eq!(
+            (found, work.steps()),
+            (expected.map(|it| it.0), expected_work.steps())
+        );
+        assert_eq!(array.len(), len);
+    }
+}

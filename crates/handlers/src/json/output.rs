@@ -59,8 +59,13 @@ impl Format {
 
     fn nested(self, view: View<'_>, allowance: &mut Allowance) -> Outcome<'static> {
         let is_object = view.kind() == Kind::Object;
-        let bracket = allowance.element(Reply::status(if is_object { "{" } else { "[" }))?;
-        let mut parts = Vec::from_iter((self == Format::Bracketed).then_some(bracket));
+        let bracket = allowance.element(Reply::Simple(if is_object { "{" } else { "[" }))?;
+        let mut parts = Vec::with_capacity(match is_object {
+            _ if view.is_empty() => 1,
+            true => 9,
+            false => 4,
+        });
+        parts.extend((self == Format::Bracketed).then_some(bracket));
         for child in view.children() {
             if is_object {
                 parts.push(allowance.element(owned(child.name().as_bytes()))?);

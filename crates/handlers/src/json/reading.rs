@@ -176,16 +176,10 @@ pub(super) fn index_of(
                 1.. => stop as usize,
             },
         );
-        for (at, element) in (start..end).zip(array.children_from(start)) {
-            if element
-                .value
-                .equals(sought.view(), &mut allowance.work)
-                .map_err(refusal)?
-            {
-                return Ok(at.into());
-            }
-        }
-        Ok(Reply::Integer(-1))
+        let found = array.position(start..end, sought.view(), &mut allowance.work);
+        Ok(found
+            .map_err(refusal)?
+            .map_or(Reply::Integer(-1), Reply::from))
     })
 }
 

@@ -9,7 +9,7 @@ use crate::document::{FLAT_BYTES, Kind, SLOT_BYTES, View};
 use crate::limits::Error;
 use crate::number::{Number, Numbers};
 use crate::precision::Precision;
-use crate::text::{NumberTexts, string_end, unescape, value_end};
+use crate::text::{NumberTexts, string_end, unescape};
 
 /// Reads a client's text. With a precision, the numbers with which an array starts are rounded to it, and an array of numbers is typed.
 ///
@@ -185,7 +185,8 @@ fn lenient_value(builder: &mut Builder, rest: &mut &str) -> Option<Built> {
         b'"' => return lenient_string(builder, rest),
         _ => {
             let word;
-            (word, *rest) = rest.split_at_checked(value_end(rest.as_bytes(), 0))?;
+            let end = rest.bytes().position(|it| matches!(it, b',' | b']' | b'}'));
+            (word, *rest) = rest.split_at(end.unwrap_or(rest.len()));
             return match word {
                 "null" | "true" | "false" => Some(builder.literal(word.parse().ok())),
                 _ => Built::number(Number::parse(word)?).ok(),

@@ -124,6 +124,7 @@ impl Array {
         sum.enclosed(self.len())
     }
 
+    #[inline(always)]
     pub(super) fn iter_from(&self, at: usize) -> Elements<'_> {
         match &self.items {
             Items::Nodes(nodes) => Elements::Nodes(nodes.iter_from(at)),
@@ -212,13 +213,15 @@ pub(super) enum Elements<'a> {
 impl<'a> Iterator for Elements<'a> {
     type Item = View<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<View<'a>> {
         match self {
-            Elements::Nodes(nodes) => nodes.next().map(Node::view),
+            Elements::Nodes(nodes) => Some(nodes.next()?.view()),
             Elements::Packed(precision, words) => {
-                let words = words.take(width(*precision)).map(|it| u64::from(*it));
-                let bits = words.reduce(|bits, word| bits << 16 | word)?;
+                let mut bits = 0;
+                for _ in 0..width(*precision) {
+                    bits = bits << 16 | u64::from(*words.next()?);
+                }
                 Some(View(Seen::Float(precision.decode(bits), Some(*precision))))
             }
         }

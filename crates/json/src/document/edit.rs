@@ -29,12 +29,12 @@ impl Node {
             return self.edit_child(step, &mut |child| child.edit(rest, change));
         };
         let span = location.iter().fold(0..text.len(), |outer, step| {
-            let mut spans = Spans::new(&text[outer.clone()]);
+            let parent = &text[outer.clone()];
             let found = match step {
-                Step::Member(name) => spans.find(|(it, _)| *it == name.0),
-                Step::Element(at) => spans.nth(*at),
+                Step::Member(name) => Spans::member(parent, &name.0),
+                Step::Element(at) => Spans::new(parent).pass(*at).0.next().map(|it| it.1),
             };
-            let (_, inner) = found.expect("the location exists");
+            let inner = found.expect("the location exists");
             outer.start + inner.start..outer.start + inner.end
         });
         let mut new = Node::from_text(&text[span.clone()]);
@@ -118,13 +118,9 @@ impl Node {
         if let Form::Text(text) = &self.0
             && new.iter().all(|it| it.size().is_flat())
         {
-            let (mut spans, end) = (Spans::new(text).map(|(_, span)| span), text.len() - 1);
-            let before = &text[1..spans
-                .by_ref()
-                .take(range.start)
-                .last()
-                .map_or(1, |it| it.end)];
-            let after = &text[spans.nth(range.len()).map_or(end, |it| it.start)..end];
+            let ((rest, _), end) = (Spans::new(text).pass(range.start), text.len() - 1);
+            let before = &text[1..(rest.position() - 1).max(1)];
+            let after = &text[rest.pass(range.len()).0.position().min(end)..end];
             let mut parts = vec![before.into()];
             parts.extend(
                 new.iter()

@@ -51,14 +51,21 @@ impl<'s> Printer<'s> {
         self.out
     }
 
+    #[inline(always)]
     fn push(&mut self, text: &str) -> Printed {
         if self.out.len() + text.len() > self.limit_bytes {
             return Err(Error::NoMemory);
         }
-        self.out.push_str(text);
+        // Punctuation and white space are too short for a call of `memcpy`.
+        match *text.as_bytes() {
+            [] => {}
+            [byte @ ..0x80] => self.out.push(byte.into()),
+            _ => self.out.push_str(text),
+        }
         Ok(())
     }
 
+    #[inline(always)]
     fn line(&mut self) -> Printed {
         if self.style.indent.is_empty() && self.style.newline.is_empty() {
             return Ok(());
@@ -97,12 +104,14 @@ impl<'s> Printer<'s> {
     }
 
     fn escaped_name(&mut self, name: &str) -> Printed {
-        ["\"", name, "\":", self.style.space]
-            .into_iter()
-            .try_for_each(|it| self.push(it))
+        self.push("\"")?;
+        self.push(name)?;
+        self.push("\":")?;
+        self.push(self.style.space)
     }
 
     /// Prints a value.
+    #[inline]
     pub fn value(&mut self, view: View<'_>, work: &mut Work) -> Printed {
         let size = view.size();
         work.spend(match self.style.is_compact() {
@@ -114,6 +123,7 @@ impl<'s> Printer<'s> {
         self.print(view)
     }
 
+    #[inline(always)]
     fn print(&mut self, view: View<'_>) -> Printed {
         match (view.0, view.kind()) {
             (Seen::Text(text), kind)
@@ -123,18 +133,22 @@ impl<'s> Printer<'s> {
             }
             (Seen::Long(string), _) => self.push(&string.text),
             (Seen::Float(number, _), _) => self.push(ryu::Buffer::new().format_finite(number)),
-            (_, kind) => self.container(kind, view.children(), |printer, child| {
-                if kind == Kind::Object {
-                    printer.escaped_name(child.escaped)?;
-                }
-                match child.value.0 {
-                    Seen::Float(number, Some(precision)) => {
-                        printer.push(precision.print(number, &mut ryu::Buffer::new()))
-                    }
-                    _ => printer.print(child.value),
-                }
-            }),
+            (_, kind) => self.children(view, kind),
         }
+    }
+
+    fn children(&mut self, view: View<'_>, kind: Kind) -> Printed {
+        self.container(kind, view.children(), |printer, child| {
+            if kind == Kind::Object {
+                printer.escaped_name(child.escaped)?;
+            }
+            match child.value.0 {
+                Seen::Float(number, Some(precision)) => {
+                    printer.push(precision.print(number, &mut ryu::Buffer::new()))
+                }
+                _ => printer.print(child.value),
+            }
+        })
     }
 }
 

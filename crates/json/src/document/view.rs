@@ -1,6 +1,7 @@
 //! Reads a value, whichever form it has.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::array::Elements;
@@ -54,7 +55,7 @@ impl<'a> Child<'a> {
 
 impl<'a> View<'a> {
     /// Its type.
-    #[inline]
+    #[inline(always)]
     pub fn kind(self) -> Kind {
         match self.0 {
             Seen::Text(text) => match text.as_bytes()[0] {
@@ -154,7 +155,8 @@ impl<'a> View<'a> {
         match self.0 {
             Seen::Array(array) => array.len(),
             Seen::Object(object) => object.len(),
-            _ => self.children().count(),
+            Seen::Text(text) => Spans::new(text).pass(usize::MAX).1,
+            Seen::Long(_) | Seen::Float(..) => 0,
         }
     }
 
@@ -164,30 +166,31 @@ impl<'a> View<'a> {
     }
 
     /// Its members or elements in their order.
+    #[inline(always)]
     pub fn children(self) -> impl Iterator<Item = Child<'a>> {
         self.children_from(0)
     }
 
     /// The same from a position on.
-    #[inline]
+    #[inline(always)]
     pub fn children_from(self, at: usize) -> impl Iterator<Item = Child<'a>> {
         match self.0 {
-            Seen::Text(text) => {
-                let mut spans = Spans::new(text);
-                spans.by_ref().take(at).for_each(drop);
-                Children::Text(text, spans)
-            }
+            Seen::Text(text) if at == 0 => Children::Text(text, Spans::new(text)),
+            Seen::Text(text) => Children::Text(text, Spans::new(text).pass(at).0),
             Seen::Long(_) | Seen::Float(..) => Children::Text("", Spans::new("")),
             Seen::Array(array) => Children::Array(array.iter_from(at)),
             Seen::Object(object) => Children::Object(object.iter_from(at)),
         }
     }
 
+    #[inline(always)]
     pub(crate) fn member(self, escaped: &str) -> Option<View<'a>> {
         match self.0 {
             Seen::Object(object) => object.get(escaped).map(Node::view),
-            _ if self.kind() != Kind::Object => None,
-            _ => Some(self.children().find(|it| it.escaped == escaped)?.value),
+            Seen::Text(text) if self.kind() == Kind::Object => {
+                Some(View(Seen::Text(&text[Spans::member(text, escaped)?])))
+            }
+            _ => None,
         }
     }
 
@@ -224,7 +227,7 @@ impl<'a> View<'a> {
     }
 
     /// The steps for reading a scalar, or for finding a child.
-    #[inline]
+    #[inline(always)]
     pub fn scan_steps(self) -> usize {
         match self.0 {
             Seen::Text(text) => text_steps(text.len()),
@@ -232,6 +235,39 @@ impl<'a> View<'a> {
             Seen::Float(..) => Work::VISIT,
             Seen::Array(_) | Seen::Object(_) => 4 * Work::VISIT,
         }
+    }
+
+    /// The position of the first child in a range that [equals](View::equals) a value, with the steps of those comparisons.
+    pub fn position(
+        self,
+        range: Range<usize>,
+        sought: View<'_>,
+        work: &mut Work,
+    ) -> Result<Option<usize>, Error> {
+        // A scalar equals only what has the same canonical text, unless it is one of the two zeros among the floats.
+        let number = sought.number();
+        let has_one_text = !matches!(sought.kind(), Kind::Array | Kind::Object)
+            && number != Some(Number::Float(0.0));
+        let (wanted, steps) = (has_one_text.then(|| sought.to_text()), sought.scan_steps());
+        let (wanted, mut children) = (wanted.as_deref(), self.children_from(range.start));
+        for at in range {
+            let Some(child) = children.next() else { break };
+            let is_equal = match (child.value.0, wanted) {
+                (Seen::Text(text), Some(wanted)) => {
+                    work.spend(steps.min(text_steps(text.len())))?;
+                    text::is_same(text.as_bytes(), wanted.as_bytes())
+                }
+                (Seen::Float(float, _), _) => {
+                    work.spend(Work::VISIT)?;
+                    number == Some(Number::Float(float))
+                }
+                _ => child.value.equals(sought, work)?,
+            };
+            if is_equal {
+                return Ok(Some(at));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether it is the same value. The order of members does not matter, and no integer equals a float.
@@ -282,14 +318,18 @@ enum Children<'a> {
 impl<'a> Iterator for Children<'a> {
     type Item = Child<'a>;
 
-    #[inline]
+    #[inline(always)]
     fn next(&mut self) -> Option<Child<'a>> {
         let (escaped, value) = match self {
-            Children::Text(text, spans) => spans
-                .next()
-                .map(|(name, span)| (name, View(Seen::Text(&text[span]))))?,
+            Children::Text(text, spans) => {
+                let (name, span) = spans.next()?;
+                (name, View(Seen::Text(&text[span])))
+            }
             Children::Array(elements) => ("", elements.next()?),
-            Children::Object(members) => members.next().map(|it| (&*it.name.0, it.value.view()))?,
+            Children::Object(members) => {
+                let member = members.next()?;
+                (&*member.name.0, member.value.view())
+            }
         };
         Some(Child { escaped, value })
     }

@@ -47,10 +47,13 @@ impl<'a> Search<'a, '_> {
         Ok((search.locations, search.values))
     }
 
+    // Inlined, so that a scalar that does not match costs no call.
+    #[inline(always)]
     fn walk(&mut self, segments: &[Segment], view: View<'a>) -> Done {
         self.work.spend(Work::VISIT)?;
         let Some(first) = segments.first() else {
-            return self.found(view);
+            self.values.push(view);
+            return self.found();
         };
         if !matches!(view.kind(), Kind::Array | Kind::Object) {
             return Ok(());
@@ -64,8 +67,8 @@ impl<'a> Search<'a, '_> {
         Ok(())
     }
 
-    fn found(&mut self, view: View<'a>) -> Done {
-        self.values.push(view);
+    /// Accounts for the match that was pushed last.
+    fn found(&mut self) -> Done {
         if let Some(trail) = &self.trail {
             self.work.spend(Work::VISIT * trail.len())?;
             self.held += trail
@@ -82,6 +85,7 @@ impl<'a> Search<'a, '_> {
         }
     }
 
+    #[inline(always)]
     fn enter(
         &mut self,
         step: impl FnOnce() -> Step,
@@ -92,7 +96,9 @@ impl<'a> Search<'a, '_> {
             self.work.spend(name_bytes(trail.push_mut(step())) / 16)?;
         }
         self.walk(segments, child)?;
-        self.trail.as_mut().and_then(Vec::pop);
+        if let Some(trail) = &mut self.trail {
+            trail.pop();
+        }
         Ok(())
     }
 
@@ -107,10 +113,10 @@ impl<'a> Search<'a, '_> {
         let (range, stride) = match segment {
             Segment::Member(name) => {
                 self.work.spend(name.0.len() / 16)?;
-                let child = view.member(&name.0);
-                return child.map_or(Ok(()), |it| {
-                    self.enter(|| Step::Member(name.clone()), rest, it)
-                });
+                return match view.member(&name.0) {
+                    Some(child) => self.enter(|| Step::Member(name.clone()), rest, child),
+                    None => Ok(()),
+                };
             }
             Segment::Union(parts) => {
                 return parts
@@ -129,7 +135,9 @@ impl<'a> Search<'a, '_> {
                 (0..usize::MAX, 1)
             }
         };
-        for (at, child) in range.clone().zip(view.children_from(range.start)) {
+        let mut children = view.children_from(range.start);
+        for at in range.clone() {
+            let Some(child) = children.next() else { break };
             self.work.spend(1)?;
             let is_selected = match segment {
                 Segment::Filter(filter) => self.holds(filter, child.value)?,
