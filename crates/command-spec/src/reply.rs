@@ -142,7 +142,8 @@ impl<'k> Reply<'k> {
     #[inline]
     pub fn memory_bytes(&self) -> usize {
         match self {
-            Reply::Ok | Reply::Null | Reply::Integer(_) => ELEMENT_BYTES,
+            Reply::Ok | Reply::Null | Reply::Integer(_) | Reply::Double(_) => ELEMENT_BYTES,
+            Reply::Simple(text) => ELEMENT_BYTES + text.len(),
             Reply::Bulk(bytes) => ELEMENT_BYTES + bytes.len(),
             other => ELEMENT_BYTES + other.nested_memory_bytes(),
         }
@@ -248,7 +249,17 @@ impl<'k> Reply<'k> {
     /// Like [`Reply::into_owned`], but returns `OOM` if the copy exceeds `limit`, which is called only for a large reply. A single string
     /// is exempt from that limit.
     pub fn into_owned_within(self, limit: impl FnOnce() -> usize) -> Reply<'static> {
-        match self.memory_bytes() {
+        let memory_bytes = self.memory_bytes();
+        self.into_owned_measured(memory_bytes, limit)
+    }
+
+    /// Like [`Reply::into_owned_within`], for a caller that has computed [`Reply::memory_bytes`], which takes a pass over all elements.
+    pub fn into_owned_measured(
+        self,
+        memory_bytes: usize,
+        limit: impl FnOnce() -> usize,
+    ) -> Reply<'static> {
+        match memory_bytes {
             ..=LEAST_BYTES => self.owned(),
             _ if self.size_bytes() > Self::OWNED_BYTES_MAX => TOO_LONG,
             bytes if !matches!(self, Reply::Bulk(_)) && bytes > limit() => NO_MEMORY,

@@ -105,20 +105,21 @@ pub fn own_read(
     // Only a client's command, or a `STEP` that runs one for a transaction across shards, may be refused here. Other internal commands have
     // limits of their own, and their callers expect no refusal.
     let is_of_client = || crate::table::by_id(command.id).is_some();
+    let memory_bytes = reply.memory_bytes();
     if can_wait
-        && !keyspace.has_spare(reply.memory_bytes())
+        && !keyspace.has_spare(memory_bytes)
         && (is_of_client() || command.id == cross::step::STEP.id)
     {
         let never_fits = is_of_client()
             && !matches!(reply, Reply::Bulk(_))
-            && reply.memory_bytes() > limit_again(keyspace, keyspace.free_memory());
+            && memory_bytes > limit_again(keyspace, keyspace.free_memory());
         return if never_fits {
             NO_MEMORY
         } else {
             SHORT_OF_MEMORY
         };
     }
-    reply.into_owned_within(|| match is_of_client() {
+    reply.into_owned_measured(memory_bytes, || match is_of_client() {
         true => limit(keyspace),
         false => usize::MAX,
     })

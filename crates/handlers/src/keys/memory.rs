@@ -2,7 +2,7 @@
 
 use command_spec::argument::{Outcome, SYNTAX, is, parse_integer};
 use command_spec::{
-    Command, Flags, Handler, KeyFlags, KeySpec, Loads, ReadContext, Reply, Spec, reads,
+    Command, Flags, Handler, KeyFlags, KeySpec, Loads, Reach, ReadContext, Reply, Spec, reads,
 };
 use keyspace::{Entry, Keyspace};
 
@@ -13,6 +13,7 @@ pub static USAGE: Command = Spec {
     flags: Flags::READONLY,
     keys: &[KeySpec::one(2, KeyFlags::RO)],
     loads: Loads::Nothing,
+    reach: Reach::Small,
     ..Spec::EMPTY
 }
 .command(502, reads!(usage));
