@@ -135,8 +135,9 @@ def test_first_value_takes_the_best_match_unless_it_has_an_order(make_node):
             assert connection.call("FT.AGGREGATE", "i", *words, *first)[1] == [b"n", expected], words
 
 
-def test_documents_by_key_and_profiles(make_node):
-    with make_node(cluster__shards=4).start().connect() as connection:
+@pytest.mark.parametrize("shards", [1, 4])
+def test_documents_by_key_and_profiles(make_node, shards):
+    with make_node(cluster__shards=shards).start().connect() as connection:
         call = connection.call
         call("FT.CREATE", "i", *SCHEMA)
         for key, number in [("d:1", 1), ("d:2", 2), ("d:3", "no number"), ("other", 4)]:
@@ -478,6 +479,25 @@ def test_searches_run_at_their_place_in_a_transaction(make_node, shards, options
     assert transaction(create, *texts, ("FT.SEARCH", "texts", "red", "NOCONTENT"))[-1] == [2, b"t:2", b"t:1"]
     unknown, found, dropped = transaction(("FT.SEARCH", "j", "*"), tagged, ("FT.DROPINDEX", "i"))
     assert (str(unknown), found, dropped) == ("Unknown index name", [1, b"d:3", [b"n", b"6"]], "OK")
+
+
+def test_a_pipeline_of_short_searches_sees_its_writes_as_a_transaction_does(make_node):
+    """Outside a transaction, a single shard is searched by the client's thread."""
+    node = make_node(cluster__shards=1).start()
+    node.client().execute_command("FT.CREATE", "i", *SCHEMA)
+    fill(node, 200)
+    reads = [
+        ("FT.SEARCH", "i", "red|stone", "LIMIT", 5, 40, "HIGHLIGHT", "SORTBY", "n"),
+        ("FT.SEARCH", "i", "*=>[KNN 20 @v $q]", "PARAMS", 2, "q", vector(0, 1), "LIMIT", 2, 17, "DIALECT", 2),
+        ("FT.AGGREGATE", "i", "red", "GROUPBY", 1, "@tag", "REDUCE", "COUNT", 0, "AS", "c", "SORTBY", 1, "@tag"),
+        ("FT.TAGVALS", "i", "tag"),
+    ]
+    writes = [("HSET", f"d:{it}", "body", "red", "tag", f"t{it}", "n", it) for it in range(30)]
+    calls = [call for write in writes for call in (write, *reads)]
+    piped = list(pipelined(node, calls))
+    list(pipelined(node, [("DEL", f"d:{it}") for it in range(200)]))
+    fill(node, 200)
+    assert list(pipelined(node, [("MULTI",), *calls, ("EXEC",)]))[-1] == piped
 
 
 def test_a_transaction_that_does_not_run_changes_no_index(node):

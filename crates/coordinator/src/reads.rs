@@ -12,11 +12,12 @@
 //! | [`remote`] | another node's batch, on a follower | the same |
 //! | [`early`] | a round of reads, on a leader without a lease | reads first, and replies once a proof for that state is confirmed |
 //! | [`Round`](crate::Round) | a read on a leader with a lease, such as a sole voter | reads, and replies if the lease still holds |
+//! | [`LocalSearcher`](crate::searching::LocalSearcher) | a short search on such a leader, if its shard has all keys | the same |
 //!
-//! The last path never waits, and so keeps no proof. It makes the check that confirms a proof under a lease: [`node::ReadView::still_valid`].
+//! The last two paths never wait, and so keep no proof. They make the check that confirms a proof under a lease: [`node::ReadView::still_valid`].
 //!
 //! Every other linearizable read is [submitted](crate::Host::submit) to the leader, whose `shard` crate confirms its term. That includes
-//! searches, scans, and the marks of a [`Cut`](crate::Cut). Snapshots for `SAVE` and exports wait for a
+//! other searches, scans, and the marks of a [`Cut`](crate::Cut). Snapshots for `SAVE` and exports wait for a
 //! [read barrier](crate::replication::read_barrier) instead. `READONLY` reads, [`key_counts`], [`idle_time`] and `prefetch` need no fresh state.
 
 pub(crate) mod early;

@@ -2,6 +2,7 @@
 //!
 //! - `definitions` changes indexes and aliases, which are settings.
 //! - `defaults` applies the `search-*` settings to a call.
+//! - `local` answers short reads on the client's thread, if it can.
 //! - `rounds` reads an index on all shards at one moment.
 //! - `merged` combines the hits of the shards.
 //! - `memory` reserves memory for the hits and their copies.
@@ -18,6 +19,7 @@ mod defaults;
 mod definitions;
 mod description;
 mod documents;
+mod local;
 mod memory;
 mod merged;
 mod profile;
@@ -38,6 +40,7 @@ use shard::Refusal;
 
 pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
+pub use local::{HeadStart, LocalSearcher};
 pub use memory::Memory;
 pub use queued::{Prepared, Waiting};
 
@@ -91,20 +94,25 @@ pub enum Verb {
     Del,
 }
 
+/// Whether the client's user may use the command on all keys with these prefixes. The flag is true if the command also deletes them.
+pub type MayUse<'m> = &'m dyn Fn(&[Vec<u8>], bool) -> bool;
+
 /// Runs one `FT` call of a client. The call's arity must have been checked.
 pub struct Searcher<'s, H> {
     /// The client's node.
     pub host: &'s H,
     /// The settings as this node knows them.
     pub known: Arc<Settings>,
-    /// Whether the client's user may use the command on all keys with these prefixes. The flag is true if the command also deletes them.
-    pub may_use: &'s dyn Fn(&[Vec<u8>], bool) -> bool,
+    /// The permissions of the client's user.
+    pub may_use: MayUse<'s>,
     /// Whether the client speaks RESP3, in which replies have other shapes.
     pub is_resp3: bool,
     /// Generates ids and nonces.
     pub rng: Rng,
     /// The call's memory reservation, initially empty.
     pub memory: Memory,
+    /// What a [`LocalSearcher`] has left, if it has tried the call.
+    pub head_start: HeadStart,
 }
 
 /// Why a call has no result.
@@ -133,12 +141,20 @@ type Outcome<T = Reply<'static>> = Result<T, Stop>;
 struct Target {
     name: String,
     definition: Vec<u8>,
-    schema: Schema,
+    schema: Arc<Schema>,
 }
 
 impl<H: TransactionHost> Searcher<'_, H> {
     /// Runs the call. `args[0]` is its name.
     pub async fn run(mut self, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
+        if let Some((target, call, rows)) = self.head_start.rows.take().map(|it| *it)
+            && self.memory.add(self.host, rows.unpacked_bytes as usize)
+            && let Ok(merged) = Merged::whole(&call, rows)
+        {
+            let outcome = self.reply(&target, &call, merged).await;
+            let (Ok(reply) | Err(Stop::Reply(reply) | Stop::Unless(reply))) = outcome;
+            return reply;
+        }
         // The commands listed here ask the shards, which notice an outdated definition. All others must fetch the current definitions
         // first.
         let needs_refresh = !matches!(
@@ -222,11 +238,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
             }
             Verb::Explain | Verb::ExplainCli => {
                 let (target, dialect) = (self.target(args[1])?, Defaults::of(&self.known).dialect);
-                let text = explain(&target.schema, dialect, args[2], &args[3..])?;
-                Ok(match verb {
-                    Verb::Explain => replies::bulk(text),
-                    _ => Reply::Array(text.split('\n').map(replies::bulk).collect()),
-                })
+                Ok(explanation(&target.schema, dialect, verb, args)?)
             }
             Verb::Cursor => self.use_cursor(args).await,
             Verb::Get => Ok(self.documents(args[1], &args[2..]).await?.remove(0)),
@@ -255,7 +267,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
     fn target(&self, name: &[u8]) -> Outcome<Target> {
         let (name, definition) =
             stored::resolve(&self.known, name).ok_or(Stop::Unless(UNKNOWN_INDEX))?;
-        let schema = stored::schema(definition)?;
+        let schema = self.head_start.schema(definition)?;
         self.permit(&schema, false)?;
         Ok(Target {
             name: name.to_owned(),
@@ -271,18 +283,22 @@ impl<H: TransactionHost> Searcher<'_, H> {
     }
 }
 
-/// Explains a query. The other options of `FT.SEARCH` do not change its meaning, so they are skipped.
-fn explain(
+/// The reply to `FT.EXPLAIN` or `FT.EXPLAINCLI`. The other options of `FT.SEARCH` do not change a query's meaning, so they are skipped.
+fn explanation(
     schema: &Schema,
     dialect: u8,
-    query: &[u8],
-    mut args: &[&[u8]],
-) -> Result<String, search::Error> {
-    let mut options = QueryOptions::new(dialect);
+    verb: Verb,
+    args: &[&[u8]],
+) -> Result<Reply<'static>, search::Error> {
+    let (query, mut args, mut options) = (args[2], &args[3..], QueryOptions::new(dialect));
     while !args.is_empty() {
         if !options.take(&mut args)? {
             args = &args[1..];
         }
     }
-    Ok(options.parse(query, schema)?.explain(schema))
+    let text = options.parse(query, schema)?.explain(schema);
+    Ok(match verb {
+        Verb::Explain => replies::bulk(text),
+        _ => Reply::Array(text.split('\n').map(replies::bulk).collect()),
+    })
 }

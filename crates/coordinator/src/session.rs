@@ -54,6 +54,8 @@ pub struct Session {
     pub(crate) blocking_window: usize,
     /// The next read has already missed a value that is on disk, so it goes to the batch instead of being tried locally again.
     pub(crate) has_missed: bool,
+    /// See [`LocalSearcher::spent_steps`](crate::searching::LocalSearcher::spent_steps).
+    pub search_steps: u64,
     pub(crate) transaction: Option<Box<Transaction>>,
     pub(crate) watch: Watch,
 }
@@ -76,6 +78,7 @@ impl Session {
             takes_back: false,
             blocking_window: BLOCKING_WINDOW_MAX,
             has_missed: false,
+            search_steps: 0,
             transaction: None,
             watch: Watch::default(),
         }

@@ -1,6 +1,7 @@
 //! A shard's part of a search (ADR 57). These commands change no data, and no result of a search is logged.
 
 mod cursor;
+mod local;
 mod messages;
 mod queued;
 
@@ -12,7 +13,7 @@ use command_spec::estimate::transient;
 use command_spec::reply::NO_MEMORY;
 use command_spec::{Command, Flags, Handler, Loads, Meter, Reach, Reply, Spec, internal};
 use keyspace::indexes::{Maintained, definitions, row_bytes, with_source};
-use keyspace::{ShardState, tier};
+use keyspace::{Keyspace, Located, PrefetchKey, ShardState, tier};
 use search::aggregate::{Aggregation, Combiner};
 use search::content::{Fields, Loader, Projection};
 use search::index::{Cells, Found, Hit, Match, Packed, Selection, Statistics};
@@ -21,6 +22,7 @@ use search::schema::{FieldId, FieldKind, Schema};
 use search::{Error, Value, Work, source};
 
 pub use cursor::{CURSOR, CursorCall, Page};
+pub use local::{Declined, LocalIndex};
 pub use messages::{Answer, Description, Question, Request, Token};
 pub use queued::{NOT_SEARCHED, SEARCH_HERE};
 pub use search::request::RESULTS_MAX;
@@ -28,7 +30,7 @@ pub use search::request::RESULTS_MAX;
 /// The least steps to read the fields of a document.
 const LOAD_STEPS: u64 = 50;
 /// The [step](Work) limit of a short request, which runs inline on the shard instead of as a background job.
-const SHORT_STEPS: u64 = 200_000;
+pub const SHORT_STEPS: u64 = 200_000;
 /// The number of [`Meter`] steps that one search step costs.
 const STEP_WEIGHT: u64 = 2;
 /// The cost of reading a document from disk: fixed steps, and the number of bytes per additional step.
@@ -226,8 +228,10 @@ fn answer(
                         };
                         return queued::add(state, (*id, now), &request, call);
                     }
-                    Part::new(state, index, request, call)
-                        .and_then(|it| it.answer_metered(request, meter))
+                    check_readable(state, index).and_then(|()| {
+                        let call = Call::parse(call, &index.schema)?;
+                        Part::new(state, index, request, &call).answer_metered(request, meter)
+                    })
                 }
                 _ => Ok(Answer::NotReady {
                     permille: permille(),
@@ -277,7 +281,7 @@ impl From<Error> for Stop {
 struct Part<'p> {
     state: &'p ShardState,
     index: &'p Maintained,
-    call: Call,
+    call: &'p Call,
     is_long: bool,
     reads_numerals: bool,
     /// The memory limit of the answer.
@@ -286,31 +290,36 @@ struct Part<'p> {
     time: Timestamp,
 }
 
+/// Refuses an index that lacks a key because its value is damaged.
+fn check_readable(state: &ShardState, index: &Maintained) -> Result<(), Stop> {
+    let Some(key) = index.unreadable.first() else {
+        return Ok(());
+    };
+    // Read the damaged value again: that records the damage, which sends the request to another replica if there is one.
+    let read = |it: source::Source<'_>| source::extract(&index.schema, key, it);
+    with_source(state, (key, index.schema.key_type), state.stamp(), read);
+    Err(Stop::Refused(Reply::error(format_args!(
+        "ERR the index lacks the key '{}', whose value is damaged on disk; delete or overwrite it",
+        key.escape_ascii()
+    ))))
+}
+
 impl<'p> Part<'p> {
     fn new(
         state: &'p ShardState,
         index: &'p Maintained,
         request: &Request,
-        call: &[&[u8]],
-    ) -> Result<Part<'p>, Stop> {
-        if let Some(key) = index.unreadable.first() {
-            // Read the damaged value again: that records the damage, which sends the request to another replica if there is one.
-            let read = |it: source::Source<'_>| source::extract(&index.schema, key, it);
-            with_source(state, (key, index.schema.key_type), state.stamp(), read);
-            return Err(Stop::Refused(Reply::error(format_args!(
-                "ERR the index lacks the key '{}', whose value is damaged on disk; delete or overwrite it",
-                key.escape_ascii()
-            ))));
-        }
-        Ok(Part {
+        call: &'p Call,
+    ) -> Part<'p> {
+        Part {
             state,
             index,
-            call: Call::parse(call, &index.schema)?,
+            call,
             is_long: request.is_long,
             reads_numerals: request.reads_numerals,
             limit_bytes: request.limit_bytes as usize,
             time: request.time.unwrap_or(state.stamp()),
-        })
+        }
     }
 
     fn token(&self) -> Token {
@@ -363,7 +372,7 @@ impl<'p> Part<'p> {
                 Answer::Statistics(index.statistics(it.query, work)?)
             }
             (Question::Whole, Some(it)) => {
-                let skipped = match &self.call {
+                let skipped = match self.call {
                     Call::Search(search) => search.offset,
                     _ => 0,
                 };
@@ -371,7 +380,7 @@ impl<'p> Part<'p> {
             }
             (question @ (Question::Find(statistics) | Question::Part(statistics)), Some(it)) => {
                 let has_fields = matches!(
-                    (question, &self.call),
+                    (question, self.call),
                     (Question::Part(_), _) | (_, Call::Aggregate(_))
                 );
                 let found = self.find(it, Some(statistics), has_fields.then_some(0), work)?;
@@ -400,7 +409,7 @@ impl<'p> Part<'p> {
                 }
             }
             _ => {
-                let Call::Tags(field) = self.call else {
+                let Call::Tags(field) = *self.call else {
                     return Err(Stop::Refused(SYNTAX));
                 };
                 Answer::Found(self.token(), self.tags(field, work)?)
@@ -435,7 +444,7 @@ impl<'p> Part<'p> {
         loaded_from: Option<usize>,
         work: &mut Work,
     ) -> Result<Packed, Stop> {
-        if let Call::Aggregate(aggregation) = &self.call
+        if let Call::Aggregate(aggregation) = self.call
             && aggregation.takes_rows()
             && self.reads_numerals
         {
@@ -448,6 +457,22 @@ impl<'p> Part<'p> {
                 Some(Err(_)) | None => self.find_rows(selection, projection, work),
             };
         }
+        let mut found = Packed::default();
+        let keep = |hit| found.push(&hit);
+        (found.total, found.unpacked_bytes) =
+            self.visit_hits(selection, statistics, loaded_from, work, keep)?;
+        Ok(found)
+    }
+
+    /// Passes the hits of [`Part::find`] to `keep`. Returns the total, and about the memory of the hits.
+    fn visit_hits(
+        &self,
+        selection: Selection<'_>,
+        statistics: Option<&Statistics>,
+        loaded_from: Option<usize>,
+        work: &mut Work,
+        mut keep: impl FnMut(Hit),
+    ) -> Result<(u64, u64), Stop> {
         let (schema, time) = (&*self.index.schema, self.state.stamp());
         let read_text = &mut |key: &[u8], field, work: &mut Work| {
             let text = self.read((key, time), work, |it, _| {
@@ -457,45 +482,66 @@ impl<'p> Part<'p> {
         };
         let projection = self.call.projection().filter(|_| loaded_from.is_some());
         let loader = projection.map_or(Ok(None), |it| self.loader(it, selection))?;
-        let (mut found, mut own_bytes, mut loaded_bytes) = (Packed::default(), 0, 0);
-        let mut add = |mut hit: Hit, work: &mut Work| {
-            let mut fields_bytes = size_of::<Fields>();
-            if projection.is_some() && loaded_from <= Some(found.count()) {
-                match &loader {
-                    Some(loader) => hit.fields = self.load(loader, (&hit.key, time), work)?,
-                    None => self.adapt(&mut hit.fields),
+        let loaded_from = projection.and(loaded_from).unwrap_or(usize::MAX);
+        let (mut count, mut own_bytes, mut loaded_bytes, mut all_bytes) = (0, 0, 0, 0);
+        let mut add = |hits: &mut Vec<Hit>, work: &mut Work| {
+            for group in hits.chunks_mut(Keyspace::PREFETCHED) {
+                let skipped = loaded_from.saturating_sub(count).min(group.len());
+                if loader.is_some() {
+                    self.prefetch(&group[skipped..], |it| &it.key);
                 }
-                fields_bytes = row_bytes(&hit.fields);
-                loaded_bytes += size_of::<Hit>() + hit.key.len() + fields_bytes;
+                count += group.len();
+                for (at, mut hit) in group.iter_mut().map(std::mem::take).enumerate() {
+                    let mut fields_bytes = size_of::<Fields>();
+                    if at >= skipped {
+                        match &loader {
+                            Some(it) => hit.fields = self.load(it, (&hit.key, time), work)?,
+                            None => self.adapt(&mut hit.fields),
+                        }
+                        fields_bytes = row_bytes(&hit.fields);
+                        loaded_bytes += size_of::<Hit>() + hit.key.len() + fields_bytes;
+                    }
+                    let bytes = hit_bytes(&hit);
+                    own_bytes += bytes;
+                    self.check_size(own_bytes.max(loaded_bytes))?;
+                    all_bytes += (bytes + fields_bytes) as u64;
+                    keep(hit);
+                }
             }
-            let bytes = hit_bytes(&hit);
-            own_bytes += bytes;
-            self.check_size(own_bytes.max(loaded_bytes))?;
-            found.unpacked_bytes += (bytes + fields_bytes) as u64;
-            found.push(&hit);
+            hits.clear();
             Ok::<_, Stop>(())
         };
         // The nearest documents come in no order, and not all of them may be wanted.
         let needs_merge = statistics.is_none() && selection.query.knn.is_some();
-        let mut hits = Vec::new();
+        let mut hits = Vec::with_capacity(selection.count.min(Keyspace::PREFETCHED));
         let visit = |hit: Hit, work: &mut Work| {
-            if !needs_merge {
-                return add(hit, work);
-            }
             hits.push(hit);
-            Ok(())
+            match hits.len() < Keyspace::PREFETCHED || needs_merge {
+                true => Ok(()),
+                false => add(&mut hits, work),
+            }
         };
         let wanted = (selection, projection);
         let mut total =
             (self.index.index).visit_hits(wanted, statistics, read_text, work, visit)?;
         if needs_merge {
             self.check_size(hits.iter().map(hit_bytes).sum())?;
-            let (merged, _) = selection.merge(vec![Found { total, hits }]);
-            total = merged.total;
-            (merged.hits.into_iter()).try_for_each(|hit| add(hit, work))?;
+            Found { total, hits } = selection.merge(vec![Found { total, hits }]).0;
         }
-        found.total = total;
-        Ok(found)
+        add(&mut hits, work)?;
+        Ok((total, all_bytes))
+    }
+
+    /// Prefetches the documents of at most [`Keyspace::PREFETCHED`] items. Naming a field also fetches the table of a large hash.
+    fn prefetch<T>(&self, items: &[T], key: impl Fn(&T) -> &[u8]) {
+        let field = self.index.schema.fields.first();
+        let field = field.map(|it| &it.identifier.text[..]);
+        let mut located = [Located::NONE; Keyspace::PREFETCHED];
+        (self.state).prefetch(&mut located[..items.len()], |at| PrefetchKey {
+            db: Db::default(),
+            key: key(&items[at]),
+            next: field.as_slice(),
+        });
     }
 
     /// What a combiner makes of all matches.
@@ -604,7 +650,7 @@ impl<'p> Part<'p> {
     /// The fields of each key at `time`. The result is empty if the call returns no fields.
     fn contents(
         &self,
-        keys: &[Vec<u8>],
+        keys: &[impl AsRef<[u8]>],
         time: Timestamp,
         work: &mut Work,
     ) -> Result<Vec<Fields>, Stop> {
@@ -615,10 +661,13 @@ impl<'p> Part<'p> {
         };
         let loader = Loader::new(projection, &self.index.schema, selection.query)?;
         let (mut all, mut bytes) = (Vec::new(), 0);
-        for key in keys {
-            let fields = all.push_mut(self.load(&loader, (key, time), work)?);
-            bytes += size_of::<Hit>() + key.len() + row_bytes(fields);
-            self.check_size(bytes)?;
+        for group in keys.chunks(Keyspace::PREFETCHED) {
+            self.prefetch(group, |it| it.as_ref());
+            for key in group.iter().map(AsRef::as_ref) {
+                let fields = all.push_mut(self.load(&loader, (key, time), work)?);
+                bytes += size_of::<Hit>() + key.len() + row_bytes(fields);
+                self.check_size(bytes)?;
+            }
         }
         Ok(all)
     }

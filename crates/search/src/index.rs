@@ -409,6 +409,15 @@ impl Index {
         self.sequence
     }
 
+    /// Whether a key has a document at that time.
+    ///
+    /// # Errors
+    /// [`Error::OutOfWork`].
+    pub fn has(&self, key: &[u8], time: Timestamp, work: &mut Work) -> Result<bool, Error> {
+        work.spend(SEEK_STEPS)?;
+        Ok((self.store.keys.get(key)).is_some_and(|id| self.lifetimes.is_live(*id, time)))
+    }
+
     /// When the first document expires that has not by that time.
     pub fn next_expiry(&self, time: Timestamp) -> Option<Timestamp> {
         self.lifetimes.next_after(time)

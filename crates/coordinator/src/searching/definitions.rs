@@ -56,6 +56,7 @@ pub async fn drop_all(host: &impl TransactionHost, known: Arc<Settings>) -> Repl
         is_resp3: false,
         rng: Rng::new(0),
         memory: super::Memory::default(),
+        head_start: super::HeadStart::default(),
     };
     for _ in 0..REDEFINITIONS_MAX {
         let indexes = stored::indexes(&searcher.known).map(|it| setting_of_index(it.0));

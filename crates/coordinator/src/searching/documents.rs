@@ -61,7 +61,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
             )));
         }
         Ok(each()
-            .map(|it| it.map_or(Reply::Null, |it| replies::flat(it)))
+            .map(|it| it.map_or(Reply::Null, |it| replies::flat(it.to_vec())))
             .collect())
     }
 }

@@ -42,8 +42,8 @@ fn fields(all: impl IntoIterator<Item = (Vec<u8>, Value)>) -> Reply<'static> {
 }
 
 /// A flat array of alternating names and values, in RESP3 too.
-pub(super) fn flat(all: &Fields) -> Reply<'static> {
-    let pairs = all.iter().cloned();
+pub(super) fn flat(all: Fields) -> Reply<'static> {
+    let pairs = all.into_iter();
     Reply::Array((pairs.flat_map(|(name, it)| [bulk(name), value(it)])).collect())
 }
 

@@ -71,6 +71,8 @@ struct Attempt<'a, H> {
     args: &'a [&'a [u8]],
     shards: Vec<ShardId>,
     is_locked: bool,
+    /// Whether short requests are known to run out of steps.
+    is_long: bool,
     /// The time by which all shards judge expiry, once it is known.
     time: Option<Timestamp>,
 }
@@ -85,6 +87,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
             args,
             shards: shards_of_store(self.host),
             is_locked: false,
+            is_long: self.head_start.is_long,
             time: None,
         }
     }
@@ -327,7 +330,7 @@ impl<H: TransactionHost> Attempt<'_, H> {
         let is_collected = matches!(question, Question::Collect(_));
         let mut request = Request {
             reads_numerals: true,
-            is_long: is_collected,
+            is_long: is_collected || self.is_long,
             definition: self.definition,
             limit_bytes: ANSWER_BYTES.min(2 * ANSWER_BYTES / self.shards.len()) as u64,
             time: self.time,

@@ -25,6 +25,10 @@ impl Lifetimes {
         Some(expires_at)
     }
 
+    pub(super) fn is_live(&self, id: DocumentId, time: Timestamp) -> bool {
+        self.by_id.get(&id).is_none_or(|it| *it > time)
+    }
+
     pub(super) fn expired(&self, time: Timestamp) -> impl Iterator<Item = DocumentId> {
         (self.by_time.range(..=(time, DocumentId::MAX))).map(|it| it.1)
     }

@@ -278,6 +278,9 @@ pub(super) fn unescape(mut text: &[u8]) -> Vec<u8> {
 
 /// A client's text as part of an error, which is one short line.
 pub(crate) fn shown(text: &[u8]) -> String {
-    String::from_utf8_lossy(&text[..text.len().min(QUOTED_BYTES_MAX)])
-        .replace(char::is_control, " ")
+    let text = &text[..text.len().min(QUOTED_BYTES_MAX)];
+    match str::from_utf8(text) {
+        Ok(plain) if text.iter().all(u8::is_ascii_graphic) => plain.to_owned(),
+        _ => String::from_utf8_lossy(text).replace(char::is_control, " "),
+    }
 }

@@ -203,7 +203,9 @@ pub(crate) fn invalid(message: impl Into<String>) -> Error {
 
 /// An argument in upper case, to compare with keywords.
 pub(crate) fn keyword(argument: &[u8]) -> String {
-    shown(argument).to_ascii_uppercase()
+    let mut text = shown(argument);
+    text.make_ascii_uppercase();
+    text
 }
 
 pub(super) fn parse_number<T: FromStr>(text: &[u8]) -> Option<T> {

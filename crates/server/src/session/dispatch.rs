@@ -420,6 +420,7 @@ impl<'s> Dispatcher<'s> {
         session.calls.note_command(spec.name, session.state.db);
         session.note_state();
         let reply = (command.run)(session, args);
+        let reply = session.search_locally(args, self.server).unwrap_or(reply);
         session.client.counters.query_bytes.set(0);
         if let Some(awaited) = session.pending.take_awaited(self.server) {
             let then = session.pending.deferred.take().map_or(Ok(reply), Err);

@@ -4,7 +4,7 @@ use std::convert::identity;
 
 use base::Rng;
 use base::layout::{Layout, Plain};
-use coordinator::searching::{Prepared, Searcher, Verb};
+use coordinator::searching::{HeadStart, LocalSearcher, Prepared, Searcher, Verb};
 use coordinator::{LocalCall, Replicas, refusals};
 use engine::searching::{Answer, Question, Request, SEARCH};
 use engine::{Reply, Role, Spec};
@@ -36,7 +36,20 @@ fn verb(words: &Words) -> Option<Verb> {
 /// The task of a command, if it is one of these.
 pub(super) fn begin(words: &Words, port: &Port, local: &Local<'_>) -> Option<Task<Reply<'static>>> {
     let verb = verb(words)?;
-    let run = async move |it: Searcher<'_, Port>, args: &[&[u8]]| it.run(verb, args).await;
+    let searcher = LocalSearcher {
+        may_use: &|_, _| true,
+        is_resp3: false,
+        spent_steps: &mut 0,
+    };
+    let args = Vec::from_iter(words.iter().map(Vec::as_slice));
+    let tried = searcher.run(local, verb, &args);
+    let run = async move |mut it: Searcher<'_, Port>, args: &[&[u8]]| match tried {
+        Ok(reply) => reply,
+        Err(head_start) => {
+            it.head_start = head_start;
+            it.run(verb, args).await
+        }
+    };
     Some(task((words, port, local), identity, run))
 }
 
@@ -87,6 +100,7 @@ fn task<T: 'static>(
             is_resp3: false,
             rng,
             memory: coordinator::searching::Memory::default(),
+            head_start: HeadStart::default(),
         };
         let args = Vec::from_iter(words.iter().map(Vec::as_slice));
         run(searcher, &args).await

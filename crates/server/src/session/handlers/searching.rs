@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base::{Rng, ShardId};
 use coordinator::acl::User;
-use coordinator::searching::{self, Prepared, Searcher, Verb, Waiting};
+use coordinator::searching::{self, HeadStart, LocalSearcher, Prepared, Searcher, Verb, Waiting};
 use coordinator::{Replicas, refusals};
 use engine::{Categories, Flags, Reply, Role, Spec};
 use resp::Protocol;
@@ -275,6 +275,7 @@ pub(crate) struct Searching {
     args: Vec<Vec<u8>>,
     user: Arc<User>,
     is_resp3: bool,
+    head_start: HeadStart,
     /// Set for a search in a transaction, once `EXEC` has run: the search as it was registered at the shards, and the reply that the shard
     /// gave at the search's position in the transaction.
     pub(crate) queued: Option<(Box<Waiting>, Reply<'static>)>,
@@ -305,6 +306,7 @@ fn ask(session: &mut Session, verb: Verb, args: &[&[u8]]) -> Reply<'static> {
         args: args.iter().map(|it| it.to_vec()).collect(),
         user: session.state.access.shared_user(),
         is_resp3: session.replies.protocol == Protocol::Resp3,
+        head_start: HeadStart::default(),
         queued: None,
     })))
 }
@@ -319,12 +321,19 @@ impl Searching {
     }
 
     pub(crate) async fn execute(mut self, server: &CoreServer) -> Reply<'static> {
-        let queued = self.queued.take();
-        let run = async |searcher: Searcher<'_, _>, args: &[&[u8]]| match queued {
-            Some((waiting, place)) => searcher.finish(&waiting, place, args).await,
-            None => searcher.run(self.verb, args).await,
+        let (queued, head_start) = (self.queued.take(), std::mem::take(&mut self.head_start));
+        let must_yield = head_start.has_rows();
+        let run = async |mut searcher: Searcher<'_, _>, args: &[&[u8]]| {
+            searcher.head_start = head_start;
+            match queued {
+                Some((waiting, place)) => searcher.finish(&waiting, place, args).await,
+                None => searcher.run(self.verb, args).await,
+            }
         };
         let (Ok(reply) | Err(reply)) = self.with_searcher(server, run).await;
+        if must_yield {
+            tokio::task::yield_now().await;
+        }
         reply
     }
 
@@ -355,12 +364,44 @@ impl Searching {
             is_resp3: self.is_resp3,
             rng: Rng::new(core.random()),
             memory: coordinator::searching::Memory::default(),
+            head_start: HeadStart::default(),
         };
         Ok(run(searcher, &args).await)
     }
 }
 
 impl Session {
+    /// Answers the `FT` call that its handler has just deferred, if that needs no waiting. All earlier commands must be answered.
+    pub(crate) fn search_locally(
+        &mut self,
+        args: &[&[u8]],
+        server: &CoreServer,
+    ) -> Option<Reply<'static>> {
+        let Some(Deferred::Search(call)) = &mut self.pending.deferred else {
+            return None;
+        };
+        if self.shared.confirmations.holds(&self.client) {
+            return None;
+        }
+        let searcher = LocalSearcher {
+            may_use: &|prefixes, deletes| {
+                (call.user).may_use_prefixes(call.spec, args, prefixes, deletes)
+            },
+            is_resp3: call.is_resp3,
+            spent_steps: &mut self.state.search_steps,
+        };
+        match searcher.run(&*server.core, call.verb, args) {
+            Ok(reply) => {
+                self.pending.deferred = None;
+                Some(reply)
+            }
+            Err(head_start) => {
+                call.head_start = head_start;
+                None
+            }
+        }
+    }
+
     /// Executes `Step::Prepare`, before `EXEC` runs. Registers the queued searches at the shards, so that they run with the transaction.
     /// The other `FT.*` calls that `unprepared_searches` lists run now, and their replies are kept for `EXEC`.
     pub(crate) async fn prepare_searches(&mut self, server: &CoreServer) {
