@@ -11,6 +11,7 @@
 
 mod batch;
 mod document;
+mod finder;
 mod geo;
 mod layouts;
 mod lexicon;
@@ -18,6 +19,7 @@ mod lifetimes;
 mod matched;
 mod nearest;
 mod packed;
+mod phrase;
 mod plan;
 mod postings;
 mod preload;

@@ -102,8 +102,11 @@ impl Language {
 
     /// False only if that is not the stem of the term. It is far cheaper than [`Language::stem`].
     pub(crate) fn may_have_stem(self, term: &[u8], stem: &[u8]) -> bool {
-        // The English stemmer changes only endings, and drops a leading apostrophe. Others replace accents or remove prefixes.
-        self != Language::default() || term.first() == stem.first() || term.starts_with(b"'")
+        // The English stemmer replaces an ending by at most two other letters, and drops a leading apostrophe. Others replace accents or
+        // remove prefixes.
+        let kept = stem.len().saturating_sub(2).max(1);
+        let has_start = || term.first() == stem.first() && term.get(..kept) == stem.get(..kept);
+        self != Language::default() || has_start() || term.starts_with(b"'")
     }
 }
 
@@ -162,25 +165,50 @@ pub fn is_separator(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte.is_ascii_punctuation() && !matches!(byte, b'_' | b'\\')
 }
 
+/// Whether a byte stands for itself in a term.
+static IS_PLAIN: [bool; 256] = {
+    let (mut all, mut byte) = ([false; 256], 0);
+    while byte < 128_u8 {
+        all[byte as usize] = matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_');
+        byte += 1;
+    }
+    all
+};
+
 /// [`Language::tokenize`] for words that separators delimit.
 fn tokenize(text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
-    let (mut term, mut span, mut is_escaped) = (Vec::new(), 0..0, false);
-    let mut finish = |term: &mut Vec<u8>, span: Range<usize>| {
-        if !term.is_ascii() {
-            visit(&lower_case(term), span);
-        } else if !term.is_empty() {
-            visit(term, span);
+    let (mut term, mut start) = (Vec::new(), 0);
+    while start < text.len() {
+        let plain = (text[start..].iter()).take_while(|byte| IS_PLAIN[usize::from(**byte)]);
+        let mut end = start + plain.count();
+        if text.get(end).is_some_and(|byte| !is_separator(*byte)) {
+            end = rewrite_token(text, start, &mut term, visit);
+        } else if end > start {
+            visit(&text[start..end], start..end);
         }
-        term.clear();
-    };
-    for (at, &byte) in text.iter().enumerate() {
+        start = end + 1;
+    }
+}
+
+/// Visits the token from `start` on, whose term differs from its text or is not ASCII. Returns the position of the separator after it.
+fn rewrite_token(
+    text: &[u8],
+    start: usize,
+    term: &mut Vec<u8>,
+    visit: &mut dyn FnMut(&[u8], Range<usize>),
+) -> usize {
+    let (mut span, mut is_escaped, mut end) = (0..0, false, text.len());
+    term.clear();
+    for (&byte, at) in text[start..].iter().zip(start..) {
         if !is_escaped && byte == b'\\' {
             is_escaped = true;
             continue;
         }
         if !is_escaped && is_separator(byte) {
-            finish(&mut term, span.clone());
-        } else if byte == b'\t' || !byte.is_ascii_control() {
+            end = at;
+            break;
+        }
+        if byte == b'\t' || !byte.is_ascii_control() {
             if term.is_empty() {
                 span.start = at - usize::from(is_escaped);
             }
@@ -189,7 +217,12 @@ fn tokenize(text: &[u8], visit: &mut dyn FnMut(&[u8], Range<usize>)) {
         }
         is_escaped = false;
     }
-    finish(&mut term, span);
+    if !term.is_ascii() {
+        visit(&lower_case(term), span);
+    } else if !term.is_empty() {
+        visit(term, span);
+    }
+    end
 }
 
 #[cfg(test)]
@@ -213,6 +246,22 @@ mod tests {
         assert_eq!(tokens(r"a\-b \ c\d"), "a-b@0..4| cd@5..10");
         assert_eq!(tokens(r"a\\ b\"), r"a\@0..3|b@4..5");
         assert_eq!(tokens(r" .. \"), "");
+    }
+
+    #[test]
+    fn plain_tokens_are_those_that_rewriting_yields() {
+        let mut rng = base::Rng::new(1);
+        for _ in 0..5000 {
+            let text =
+                Vec::from_iter((0..rng.index(12)).map(|_| *rng.pick(b"aaz9_A  .\\\t\0\xc3\x84")));
+            let (mut found, mut expected, mut start) = (Vec::new(), Vec::new(), 0);
+            tokenize(&text, &mut |term, span| found.push((term.to_vec(), span)));
+            while start < text.len() {
+                let visit = &mut |term: &[u8], span| expected.push((term.to_vec(), span));
+                start = 1 + rewrite_token(&text, start, &mut Vec::new(), visit);
+            }
+            assert_eq!(found, expected);
+        }
     }
 
     #[test]
@@ -242,8 +291,10 @@ mod tests {
 
     #[test]
     fn no_stem_is_ruled_out() {
-        let endings = "s es ies ied eed ed ing ying ly y e al ational sses ' 's é \u{0}";
-        let words = Vec::from_iter(endings.split(' ').chain(["", "sk", "d", "new", "ä"]));
+        let endings = "s es ies ied eed ed ing ying ingly ly y e al ational sses ' 's é \u{0} bility bilities ivity ization ation \
+            ator ency ancy ably izer alism ality ousness fulness ogy ogist alize icate icity ical ative ement";
+        let starts = "sk d l t new ä gent sing ear on id ug hop fil relat respons gener commun";
+        let words = Vec::from_iter(endings.split(' ').chain(starts.split(' ')).chain([""]));
         for language in ["english", "german"].map(|it| Language::by_name(it.as_bytes()).unwrap()) {
             for (one, other) in words
                 .iter()
@@ -257,6 +308,7 @@ mod tests {
             }
         }
         assert!(!Language::default().may_have_stem(b"running", b"fox"));
+        assert!(!Language::default().may_have_stem(b"running", b"rocket"));
     }
 
     /// A panic would stop every replica that indexes the word. The Greek stemmer of Snowball 2.0 panics on some of these.

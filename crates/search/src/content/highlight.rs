@@ -158,7 +158,10 @@ impl<'l> Marker<'l> {
         let is_phonetic = self.phonetic.contains(identifier);
         let mut find = |term: &[u8]| {
             work.spend(self.words.iter().map(|word| word.steps(term)).sum())?;
-            let needs_stem = |word: &&Word| matches!(word, Word::Stemmed(_, stem) if language.may_have_stem(term, stem));
+            let needs_stem = |word: &&Word| match word {
+                Word::Stemmed(text, stem) => language.may_have_stem(term, stem) && text != term,
+                _ => false,
+            };
             let mut stem = Vec::new();
             if stems && self.words.iter().any(needs_stem) {
                 work.spend(STEM_STEPS)?;

@@ -1,13 +1,15 @@
 //! Documents that are scored together, and the frequencies of a term in them, as its postings have them.
 
 use std::mem;
+use std::ops::Range;
 
 use roaring::RoaringBitmap;
 
 use super::DocumentId;
-use super::document::Document;
+use super::document::{Document, Occurrences};
+use super::finder::{Finder, GROUP_DOCUMENTS};
 use super::lexicon::TermId;
-use super::postings::Postings;
+use super::postings::{LongList, Postings};
 use super::store::{SEEK_STEPS, Store};
 use super::terms::CHECK_STEPS;
 use crate::schema::FieldId;
@@ -17,6 +19,8 @@ use crate::{Error, Work};
 const SPAN_MAX: u32 = 4096;
 /// The entries of a long list that are read in one step.
 pub(super) const STEP_ENTRIES: u64 = 2;
+/// A binary search in a batch takes as long as filling so many entries of a table.
+const SEARCH_ENTRIES: usize = 128;
 
 pub(super) struct Batch<'a> {
     pub(super) documents: Vec<&'a Document>,
@@ -40,8 +44,9 @@ impl<'a> Batch<'a> {
             let range = next?..next?.saturating_add(SPAN_MAX);
             next = ids.range(range.end..).next();
             let own = ids.range(range).next_many(&mut buffer).to_vec();
+            let documents = own.iter().map(|id| &store.documents[*id]);
             Some(Batch {
-                documents: own.iter().map(|id| &store.documents[*id]).collect(),
+                documents: documents.inspect(|it| it.prefetch()).collect(),
                 ids: own,
             })
         })
@@ -66,11 +71,42 @@ impl<'a> Batch<'a> {
     }
 }
 
+/// Finds documents in a batch that has a [span](Batch::span).
+struct Locator<'b> {
+    ids: &'b [DocumentId],
+    /// For each number of the span, its position in the batch, or the batch's length. It is empty until a long list needs it.
+    table: Vec<u16>,
+    located: Vec<u16>,
+}
+
+impl Locator<'_> {
+    /// For each of these ascending numbers within the span, its position in the batch, or the batch's length.
+    fn locate(&mut self, ids: &[DocumentId]) -> &[u16] {
+        let (first, count) = (self.ids[0], self.ids.len() as u16);
+        let span = (self.ids[self.ids.len() - 1] - first) as usize + 1;
+        self.located.clear();
+        if ids == self.ids {
+            self.located.extend(0..count);
+        } else if self.table.is_empty() && ids.len() * SEARCH_ENTRIES < span {
+            let position = |id| self.ids.binary_search(id).map_or(count, |at| at as u16);
+            self.located.extend(ids.iter().map(position));
+        } else {
+            if self.table.is_empty() {
+                self.table = vec![count; span];
+                for (id, at) in self.ids.iter().zip(0..) {
+                    self.table[(id - first) as usize] = at;
+                }
+            }
+            (self.located).extend(ids.iter().map(|id| self.table[(id - first) as usize]));
+        }
+        &self.located
+    }
+}
+
 /// Sums the weighted frequencies of one term after another in a batch that has a [span](Batch::span).
 pub(super) struct Tally<'b> {
     batch: &'b Batch<'b>,
-    /// For each number of the span, its position in the batch, or the batch's length.
-    positions: Vec<u16>,
+    locator: Locator<'b>,
     /// For each position, in the current list.
     repeats: Vec<u32>,
     /// For each position, of the current term.
@@ -79,21 +115,24 @@ pub(super) struct Tally<'b> {
     found: Vec<u16>,
     /// Space for the numbers of the span that a bitmap has.
     buffer: Vec<DocumentId>,
+    /// Space for the occurrences in a group of documents.
+    occurrences: Vec<Occurrences<'b>>,
 }
 
 impl<'b> Tally<'b> {
     pub(super) fn new(batch: &'b Batch<'b>) -> Tally<'b> {
-        let mut positions = vec![batch.len() as u16; batch.span().unwrap_or(0)];
-        for (id, at) in batch.ids.iter().zip(0..) {
-            positions[(id - batch.ids[0]) as usize] = at;
-        }
         Tally {
             batch,
-            buffer: vec![0; positions.len()],
-            positions,
-            repeats: vec![0; batch.len() + 1],
-            frequencies: vec![0.0; batch.len() + 1],
+            locator: Locator {
+                ids: &batch.ids,
+                table: Vec::new(),
+                located: Vec::new(),
+            },
+            repeats: Vec::new(),
+            frequencies: vec![0.0; batch.len()],
             found: Vec::new(),
+            buffer: Vec::new(),
+            occurrences: Vec::new(),
         }
     }
 
@@ -105,38 +144,66 @@ impl<'b> Tally<'b> {
         weight: f64,
         work: &mut Work,
     ) -> Result<(), Error> {
-        let (first, positions) = (self.batch.ids[0], &self.positions[..]);
-        let range = first..first + positions.len() as u32;
-        let position = |id: DocumentId| usize::from(positions[(id - first) as usize]);
-        let (repeats, frequencies) = (&mut self.repeats[..], &mut self.frequencies[..]);
+        let (batch, ids) = (self.batch, &self.batch.ids);
+        let range = ids[0]..ids[ids.len() - 1] + 1;
         let short = match list {
             Postings::One(id) => std::slice::from_ref(id),
             Postings::Few(ids) => ids,
-            Postings::Many(list) => {
-                for (bit, ids) in list.repeat_bits.iter().enumerate() {
-                    let ids = ids.range(range.clone()).next_many(&mut self.buffer);
-                    work.spend(SEEK_STEPS + ids.len() as u64 / STEP_ENTRIES)?;
-                    (ids.iter()).for_each(|id| repeats[position(*id)] |= 1 << bit);
-                }
-                let ids = list.ids.range(range).next_many(&mut self.buffer);
-                work.spend(SEEK_STEPS + ids.len() as u64 / STEP_ENTRIES)?;
-                self.found.extend(ids.iter().map(|id| {
-                    let at = position(*id);
-                    frequencies[at] += weight * (1.0 + f64::from(mem::take(&mut repeats[at])));
-                    at as u16
-                }));
-                return Ok(());
-            }
+            Postings::Many(list) => return self.add_long(list, range, weight, work),
         };
-        let short = &short[short.partition_point(|id| *id < first)..];
-        for id in short.iter().take_while(|id| **id < range.end) {
-            work.spend(1)?;
-            let at = position(*id);
-            if let Some(document) = self.batch.documents.get(at) {
-                work.spend(2 * CHECK_STEPS)?;
-                frequencies[at] += weight * (1.0 + f64::from(document.terms(field).repeats(term)));
-                self.found.push(at as u16);
+        let short = &short[short.partition_point(|id| *id < range.start)..];
+        let short = &short[..short.partition_point(|id| *id < range.end)];
+        let before = self.found.len();
+        let located = self.locator.locate(short).iter();
+        (self.found).extend(located.filter(|at| usize::from(**at) < batch.len()));
+        let found = &self.found[before..];
+        work.spend(short.len() as u64 + 2 * CHECK_STEPS * found.len() as u64)?;
+        // A short list does not have its frequencies.
+        let mut finder = Finder::new(term, field);
+        for positions in found.chunks(GROUP_DOCUMENTS) {
+            let mut group = [batch.documents[0]; GROUP_DOCUMENTS];
+            for (document, at) in group.iter_mut().zip(positions) {
+                *document = batch.documents[usize::from(*at)];
             }
+            finder.find(&group[..positions.len()], &mut self.occurrences);
+            for (at, own) in positions.iter().zip(&self.occurrences) {
+                self.frequencies[usize::from(*at)] += weight * own.terms.len() as f64;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_long(
+        &mut self,
+        list: &LongList,
+        range: Range<DocumentId>,
+        weight: f64,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        let most = range.len().min(list.ids.len() as usize);
+        self.buffer.resize(self.buffer.len().max(most), 0);
+        self.repeats.resize(self.batch.len() + 1, 0);
+        let (repeats, frequencies) = (&mut self.repeats[..], &mut self.frequencies[..]);
+        for (bit, ids) in list.repeat_bits.iter().enumerate() {
+            let ids = ids.range(range.clone()).next_many(&mut self.buffer);
+            work.spend(SEEK_STEPS + ids.len() as u64 / STEP_ENTRIES)?;
+            for at in self.locator.locate(ids) {
+                repeats[usize::from(*at)] |= 1 << bit;
+            }
+        }
+        let ids = list.ids.range(range).next_many(&mut self.buffer);
+        work.spend(SEEK_STEPS + ids.len() as u64 / STEP_ENTRIES)?;
+        // The positions outside the batch are dropped without a branch.
+        let (before, outside) = (self.found.len(), self.batch.len() as u16);
+        self.found.resize(before + ids.len(), 0);
+        let mut end = before;
+        for at in self.locator.locate(ids) {
+            self.found[end] = *at;
+            end += usize::from(*at != outside);
+        }
+        self.found.truncate(end);
+        for at in self.found[before..].iter().map(|at| usize::from(*at)) {
+            frequencies[at] += weight * (1.0 + f64::from(mem::take(&mut repeats[at])));
         }
         Ok(())
     }
@@ -145,7 +212,7 @@ impl<'b> Tally<'b> {
     pub(super) fn finish(&mut self, mut visit: impl FnMut(usize, f64)) {
         for at in self.found.drain(..).map(usize::from) {
             let frequency = mem::take(&mut self.frequencies[at]);
-            if frequency != 0.0 && at < self.batch.len() {
+            if frequency != 0.0 {
                 visit(at, frequency);
             }
         }

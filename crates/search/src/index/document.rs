@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use base::prefetch;
 use vectors::VectorId;
 
 use super::lexicon::{Dictionary, Lexicon, TermId};
@@ -15,6 +16,8 @@ const MISSING: u32 = 1 << 31;
 const NONE: u32 = u32::MAX;
 /// The cells before the terms of a field.
 const HEADER: usize = 3;
+/// So many terms around a guess are compared without a branch. They fill a cache line.
+const WINDOW: usize = 16;
 /// The unused places between two values of a field. With Redis's `MULTI_TEXT_SLOP` of 100, it has as many.
 const VALUE_GAP: u32 = 99;
 /// About the memory of a token and its stem while their document is built, and that of a new term.
@@ -61,14 +64,28 @@ impl Document {
         self.cells[usize::from(field) + 1] & MISSING != 0
     }
 
+    /// Prefetches the document itself, without its allocations.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        prefetch(&raw const self.cells);
+        prefetch(&raw const self.length);
+    }
+
+    /// Prefetches the first cells, which locate the fields.
+    #[inline]
+    pub(super) fn prefetch_offsets(&self) {
+        prefetch(self.cells.as_ptr());
+    }
+
     /// Of a `TEXT` or `TAG` field.
+    #[inline]
     pub(super) fn terms(&self, field: FieldId) -> Occurrences<'_> {
         let Some(([.., count], rest)) = self.cells(field).split_first_chunk::<HEADER>() else {
             return Occurrences::default();
         };
         let (terms, rest) = rest.split_at(*count as usize);
         let (positions, ends) = rest.split_at(terms.len().min(rest.len()));
-        let (&start, ends) = ends.split_last().unwrap_or((&0, &[]));
+        let (start, ends) = (ends.last(), &ends[..ends.len().saturating_sub(1)]);
         Occurrences {
             terms,
             positions,
@@ -156,8 +173,8 @@ pub(super) struct Occurrences<'d> {
     positions: &'d [u32],
     /// The position after each value.
     ends: &'d [u32],
-    /// The place of the first token.
-    start: u32,
+    /// The place of the first token. It is read only when needed, because it lies in another cache line than the terms.
+    start: Option<&'d u32>,
 }
 
 impl<'d> Occurrences<'d> {
@@ -173,24 +190,69 @@ impl<'d> Occurrences<'d> {
             [_] => 0,
             ends => ends.partition_point(|end| *end <= position) as u32,
         };
+        let start = self.start.copied().unwrap_or(0);
         for &position in positions {
-            places.push(self.start + position + VALUE_GAP * values_before(position));
+            places.push(start + position + VALUE_GAP * values_before(position));
+        }
+    }
+
+    /// [Appends the places](Occurrences::add_places) of all its terms.
+    #[inline]
+    pub(super) fn add_all_places(self, places: &mut Vec<u32>) {
+        self.add_places(self.positions, places);
+    }
+
+    /// Prefetches what [`Occurrences::add_all_places`] reads first.
+    #[inline]
+    pub(super) fn prefetch_places(&self) {
+        prefetch(self.positions.as_ptr());
+        prefetch(self.ends.as_ptr_range().end);
+    }
+
+    /// Prefetches what [`Occurrences::narrow`] reads if that guess is good.
+    #[inline]
+    pub(super) fn prefetch_near(&self, guess: usize) {
+        let first = (self.terms.as_ptr()).wrapping_add(guess.saturating_sub(WINDOW / 2));
+        prefetch(first);
+        prefetch(first.wrapping_add(WINDOW));
+    }
+
+    /// Keeps only the occurrences of a term, and returns the number of those before them. It is fastest if that is near `guess`.
+    #[inline]
+    pub(super) fn narrow(&mut self, term: TermId, guess: usize) -> usize {
+        let last_window = self.terms.len().saturating_sub(WINDOW);
+        let from = guess.saturating_sub(WINDOW / 2).min(last_window);
+        let start = match self.terms[from..].first_chunk::<WINDOW>() {
+            Some(window) if (from == 0 || window[0] < term) && term <= window[WINDOW - 1] => {
+                from + window.iter().map(|it| u32::from(*it < term)).sum::<u32>() as usize
+            }
+            _ => self.terms.partition_point(|other| *other < term),
+        };
+        let run = start..start + self.count_from(start, term);
+        self.positions = self.positions.get(run.clone()).unwrap_or_default();
+        self.terms = &self.terms[run];
+        start
+    }
+
+    /// The number of occurrences of a term, given the number of those before them.
+    #[inline]
+    fn count_from(&self, start: usize, term: TermId) -> usize {
+        /// Most terms occur less often. Those are counted without a branch.
+        const FEW: usize = 8;
+        let rest = &self.terms[start..];
+        match rest.first_chunk::<FEW>() {
+            Some(few) if few[FEW - 1] != term => {
+                few.iter().map(|it| u32::from(*it == term)).sum::<u32>() as usize
+            }
+            _ => rest.partition_point(|other| *other == term),
         }
     }
 
     /// The ascending positions of a term, if it occurs.
     #[inline]
     pub(super) fn find(self, term: TermId) -> Option<&'d [u32]> {
-        /// Most terms occur less often. Those are counted without a branch.
-        const FEW: usize = 8;
         let start = self.terms.partition_point(|other| *other < term);
-        let rest = &self.terms[start..];
-        let count = match rest.first_chunk::<FEW>() {
-            Some(few) if few[FEW - 1] != term => {
-                few.iter().map(|it| usize::from(*it == term)).sum()
-            }
-            _ => rest.partition_point(|other| *other == term),
-        };
+        let count = self.count_from(start, term);
         (count > 0).then(|| self.positions.get(start..start + count).unwrap_or_default())
     }
 
@@ -523,6 +585,28 @@ mod tests {
     use base::Rng;
 
     use super::*;
+
+    #[test]
+    fn any_guess_narrows_to_the_occurrences_of_a_term() {
+        let mut rng = Rng::new(1);
+        for _ in 0..2000 {
+            let kinds = 1 + rng.below(60);
+            let mut terms = Vec::from_iter((0..rng.index(80)).map(|_| rng.below(kinds) as u32));
+            terms.sort_unstable();
+            let positions = Vec::from_iter(0..terms.len() as u32);
+            let mut found = Occurrences {
+                terms: &terms,
+                positions: &positions,
+                ..Occurrences::default()
+            };
+            let term = rng.below(kinds + 1) as u32;
+            let start = found.narrow(term, rng.index(terms.len() + 1));
+            assert_eq!(start, terms.iter().filter(|it| **it < term).count());
+            let expected = positions.iter().filter(|at| terms[**at as usize] == term);
+            assert!(found.positions.iter().eq(expected));
+            assert_eq!(found.terms.len(), found.positions.len());
+        }
+    }
 
     #[test]
     fn tokens_are_sorted_like_their_bytes() {

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::document::Document;
+use super::document::{Document, Occurrences};
 use super::plan::Plan;
 use super::terms::CHECK_STEPS;
 use crate::query::Proximity;
 use crate::{Error, Work};
 
-/// See [`Occurrences::add_places`](super::document::Occurrences::add_places).
+/// See [`Occurrences::add_places`].
 type Place = u32;
 
 /// The memory of a place, with spare capacity.
@@ -29,10 +29,52 @@ impl Places {
     /// The fewest steps of [`Places::are_close`].
     pub(super) fn least_steps(plans: &[Plan<'_>]) -> u64 {
         let each = plans.iter().map(|plan| match plan {
-            Plan::Words(terms) => 4 + CHECK_STEPS * terms.fields.len() as u64,
+            Plan::Words(terms) => 2 + CHECK_STEPS * terms.fields.len() as u64,
             _ => 2,
         });
         each.sum()
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.all.clear();
+        self.ends.clear();
+    }
+
+    /// Adds the next clause, given the occurrences of its terms.
+    #[inline]
+    pub(super) fn add_clause<'o>(
+        &mut self,
+        found: impl ExactSizeIterator<Item = &'o Occurrences<'o>>,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        let (start, is_sorted) = (self.all.len(), found.len() == 1);
+        for occurrences in found {
+            let steps = occurrences.terms.len() as u64 / 2;
+            work.holding(self.all.len() * PLACE_BYTES, |it| it.spend(steps))?;
+            occurrences.add_all_places(&mut self.all);
+        }
+        if !is_sorted {
+            work.spend((self.all.len() - start) as u64)?;
+            self.sort_from(start);
+        }
+        self.end_clause(start);
+        Ok(())
+    }
+
+    fn sort_from(&mut self, start: usize) {
+        if !self.all[start..].is_sorted_by(|one, other| one < other) {
+            let mut own = self.all.split_off(start);
+            own.sort_unstable();
+            own.dedup();
+            self.all.extend(own);
+        }
+    }
+
+    #[inline]
+    fn end_clause(&mut self, start: usize) {
+        if self.all.len() > start {
+            self.ends.push(self.all.len());
+        }
     }
 
     /// The clauses must match.
@@ -42,31 +84,12 @@ impl Places {
         document: &Document,
         work: &mut Work,
     ) -> Result<(), Error> {
-        self.all.clear();
-        self.ends.clear();
+        self.clear();
         for plan in plans {
             let start = self.all.len();
-            if let Plan::Words(terms) = plan
-                && let Some(&[term]) = terms.known()
-            {
-                // The places of one term ascend, as its fields do.
-                for field in terms.fields.iter().map(|it| document.terms(*it)) {
-                    field.add_places(field.find(term).unwrap_or_default(), &mut self.all);
-                }
-                let steps = 3 + CHECK_STEPS as usize * terms.fields.len() + self.all.len() - start;
-                work.holding(start * PLACE_BYTES, |it| it.spend(steps as u64))?;
-            } else {
-                self.collect(plan, document, work)?;
-                if !self.all[start..].is_sorted_by(|one, other| one < other) {
-                    let mut own = self.all.split_off(start);
-                    own.sort_unstable();
-                    own.dedup();
-                    self.all.extend(own);
-                }
-            }
-            if self.all.len() > start {
-                self.ends.push(self.all.len());
-            }
+            self.collect(plan, document, work)?;
+            self.sort_from(start);
+            self.end_clause(start);
         }
         Ok(())
     }
@@ -110,6 +133,11 @@ impl Places {
 
     /// Whether each clause has a place after that of the one before it, all within that width. It passes each place once.
     fn follow_within(&mut self, width: u64, work: &mut Work) -> Result<bool, Error> {
+        if let [middle, end] = self.ends[..] {
+            work.spend(end as u64 / 2)?;
+            let (ones, others) = self.all.split_at(middle);
+            return Ok(pair_follows_within(ones, others, width));
+        }
         self.next.clone_from(&self.ends);
         for &start in &self.all[..self.ends[0]] {
             work.spend(self.ends.len() as u64 / 2)?;
@@ -139,6 +167,15 @@ impl Places {
         work: &mut Work,
     ) -> Result<bool, Error> {
         self.read(plans, document, work)?;
+        self.are_within(proximity, work)
+    }
+
+    /// Whether the clauses that it has are close enough.
+    pub(super) fn are_within(
+        &mut self,
+        proximity: Proximity,
+        work: &mut Work,
+    ) -> Result<bool, Error> {
         let count = self.ends.len();
         if count < 2 {
             return Ok(true);
@@ -163,6 +200,20 @@ impl Places {
         }
         Ok(false)
     }
+}
+
+/// [`Places::follow_within`] for two clauses, with no branch on their order.
+fn pair_follows_within(ones: &[Place], others: &[Place], width: u64) -> bool {
+    let (mut at, mut other_at) = (0, 0);
+    while let (Some(&one), Some(&other)) = (ones.get(at), others.get(other_at)) {
+        // This wraps unless the other is later.
+        if u64::from(other).wrapping_sub(u64::from(one) + 1) < width - 1 {
+            return true;
+        }
+        at += usize::from(one < other);
+        other_at += usize::from(one >= other);
+    }
+    false
 }
 
 /// Whether each clause can have a place of its own. This is a bipartite matching, which grows along shortest augmenting paths.

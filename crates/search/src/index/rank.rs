@@ -124,9 +124,18 @@ impl<'a> Best<'a> {
         self.heap.len()
     }
 
-    /// For [`Order::Relevance`]: a document with a lower score cannot be among them.
-    pub(super) fn least_score(&self) -> f64 {
-        self.last_number().unwrap_or(f64::NEG_INFINITY)
+    /// For [`Order::Relevance`]: a document with a lower score cannot be among them, once those with `scores` are offered.
+    pub(super) fn least_score(&self, scores: &[f64]) -> f64 {
+        match self.last_number() {
+            Some(least) => least,
+            None if (1..scores.len()).contains(&self.count) => {
+                let descending = |one: &f64, other: &f64| other.total_cmp(one);
+                *(scores.to_vec())
+                    .select_nth_unstable_by(self.count - 1, descending)
+                    .1
+            }
+            None => f64::NEG_INFINITY,
+        }
     }
 
     /// The number that the last one is sorted by, once it has as many as it wants.

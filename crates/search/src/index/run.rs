@@ -189,21 +189,18 @@ impl<'a> Run<'a> {
 
     fn best_by_score(&self, matches: &RoaringBitmap, work: &mut Work) -> Result<Best<'a>, Error> {
         self.scoring.prepare(&self.plan, matches, work)?;
-        let mut best = Best::new(self.selection.count);
+        let (mut best, mut candidates) = (Best::new(self.selection.count), Vec::new());
         for batch in Batch::all(self.store, matches) {
             work.spend(SEEK_STEPS + batch.len() as u64)?;
             let scores = self.scoring.scores(&self.plan, &batch, work)?;
-            let least = best.least_score();
-            let each = scores.into_iter().zip(batch.documents).zip(batch.ids);
-            let candidates = each.filter(|((score, _), _)| *score >= least);
+            let least = best.least_score(&scores);
+            candidates.clear();
+            candidates.extend((0..scores.len()).filter(|at| scores[*at] >= least));
             // Keys break ties, which are common.
-            let wanted = Wanted {
-                fields: &[],
-                has_key: least > f64::NEG_INFINITY,
-            };
-            for ((score, document), id) in wanted.ahead(candidates, |it| it.0.1) {
-                let rank = Rank::new(SortKey::number(Some(score)), self.order, &document.key);
-                best.offer(rank, id, work)?;
+            (candidates.iter()).for_each(|at| base::prefetch(batch.documents[*at].key.as_ptr()));
+            for &at in &candidates {
+                let (score, key) = (SortKey::number(Some(scores[at])), &batch.documents[at].key);
+                best.offer(Rank::new(score, self.order, key), batch.ids[at], work)?;
             }
         }
         Ok(best)

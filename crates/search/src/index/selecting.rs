@@ -9,6 +9,7 @@ use std::ops::RangeInclusive;
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::document::Document;
+use super::phrase::Phrase;
 use super::plan::Plan;
 use super::postings::Postings;
 use super::preload::Wanted;
@@ -80,9 +81,13 @@ impl Store {
                 for plan in self.cheapest_first(plans, candidates, work)? {
                     within = self.select(plan, within, work)?;
                 }
-                let Some(proximity) = *proximity else {
+                let Some(proximity) = proximity.filter(|_| !within.is_empty()) else {
                     return Ok(within);
                 };
+                if let Some(phrase) = Phrase::new(self, plans, work)? {
+                    let kept = phrase.filter(self, &within, proximity, work)?;
+                    return Ok(Cow::Owned(self.bitmap(kept)));
+                }
                 work.expect(within.len() * Places::least_steps(plans))?;
                 let mut places = Places::default();
                 return self.filter(&within, plan.fields(), work, |document, work| {
@@ -277,11 +282,14 @@ impl Store {
         let mut estimates: Vec<_> = plans.iter().map(|plan| (BROAD, plan)).collect();
         let mut cap = FIRST_CAP.min(candidates);
         while plans.len() > 1 {
+            let mut has_changed = false;
             for (estimate, plan) in &mut estimates {
-                *estimate = self.estimate(plan, cap, work)?;
+                let before = std::mem::replace(estimate, self.estimate(plan, cap, work)?);
+                has_changed |= *estimate != before;
             }
             estimates.sort_by_key(|(estimate, _)| *estimate);
-            if estimates[0].0 < cap || estimates[1].0 >= BROAD || cap == candidates {
+            if estimates[0].0 < cap || estimates[1].0 >= BROAD || cap == candidates || !has_changed
+            {
                 break;
             }
             cap = (4 * cap).min(candidates);

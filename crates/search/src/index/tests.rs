@@ -312,6 +312,32 @@ fn scores_from_postings_have_the_bits_of_scores_from_documents() {
 }
 
 #[test]
+fn phrases_in_many_long_texts_equal_a_scan() {
+    let (mut rng, mut index) = (Rng::new(5), index(FLAT));
+    let word = |rng: &mut Rng| {
+        let kinds = 1 << rng.index(7);
+        format!("w{}", rng.index(kinds))
+    };
+    let texts = Vec::from_iter((0..300).map(|number| {
+        let words = Vec::from_iter((0..rng.index(200)).map(|_| word(&mut rng)));
+        let text = Values::Texts(vec![words.join(" ").into()]);
+        index.put(&key(number), Some(document_of([(BODY, text)])));
+        words
+    }));
+    for _ in 0..100 {
+        let phrase = Vec::from_iter((0..2 + rng.index(3)).map(|_| word(&mut rng)));
+        let text = format!("\"{}\"", phrase.join(" "));
+        let query = crate::query::QueryOptions::new(2).parse(text.as_bytes(), &index.store.schema);
+        let found = Outcome::of(&index, first(usize::MAX, Order::Any, &query.unwrap())).found;
+        let has_phrase = |at: &usize| texts[*at].windows(phrase.len()).any(|it| it == phrase);
+        let mut expected = Vec::from_iter((0..texts.len()).filter(has_phrase).map(key));
+        expected.sort();
+        let keys = Vec::from_iter(found.hits.into_iter().map(|it| it.key));
+        assert_eq!(keys, expected, "{text}");
+    }
+}
+
+#[test]
 fn a_fuzzy_word_finds_every_near_term_and_skips_most_others() {
     let (mut rng, mut index) = (Rng::new(3), index(FLAT));
     let mut word = || Vec::from_iter((0..4 + rng.index(3)).map(|_| b'j' + rng.below(6) as u8));
