@@ -330,7 +330,7 @@ impl Reducer {
                 count,
                 sum,
                 ..
-            } => Value::Number(sum.rounded() / (*count).max(1) as f64),
+            } => Value::Number(sum.mean(*count)),
             Reducer::Sum { sum, .. } => Value::Number(sum.rounded()),
             Reducer::Deviation(_, spread) => Value::Number(spread.deviation()),
             Reducer::Extreme(_, best) => best.take().unwrap_or(Value::Number(0.0)),

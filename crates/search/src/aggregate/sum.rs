@@ -21,6 +21,7 @@ pub(super) struct ExactSum {
 }
 
 impl ExactSum {
+    #[inline]
     pub(super) fn add(&mut self, number: f64) {
         if number == 0.0 || !number.is_finite() {
             self.non_finite += number;
@@ -69,16 +70,30 @@ impl ExactSum {
 
     /// The nearest double.
     pub(super) fn rounded(&self) -> f64 {
+        self.scaled(0)
+    }
+
+    /// The rounded sum divided by the count of its numbers, also if that sum exceeds the greatest double.
+    pub(super) fn mean(&self, count: u64) -> f64 {
+        let count = count.max(1) as f64;
+        match self.rounded() {
+            sum if sum.is_infinite() => libm::scalbn(self.scaled(-64) / count, 64),
+            sum => sum / count,
+        }
+    }
+
+    /// The double that is nearest to the sum times two to that power.
+    fn scaled(&self, power: i32) -> f64 {
         if self.non_finite.is_nan() {
             return f64::NAN;
         } else if self.non_finite != 0.0 {
             return self.non_finite;
         }
-        (self.magnitude(1)).unwrap_or_else(|| -self.magnitude(-1).unwrap_or(f64::NAN))
+        (self.magnitude(1, power)).unwrap_or_else(|| -self.magnitude(-1, power).unwrap_or(f64::NAN))
     }
 
-    /// The double that is nearest to the sum times `sign`, unless that is negative.
-    fn magnitude(&self, sign: i128) -> Option<f64> {
+    /// The same times `sign`, unless that is negative.
+    fn magnitude(&self, sign: i128, power: i32) -> Option<f64> {
         // One more digit at each end: a zero, and the last carry.
         let (mut digits, mut carry) = ([0_u64; DIGITS_MAX + 2], 0_i128);
         for (digit, own) in digits[1..].iter_mut().zip(self.digits.iter().chain(&[0])) {
@@ -92,7 +107,7 @@ impl ExactSum {
         // Two digits have more bits than a double, so the lower ones only break a tie.
         let is_inexact = digits[..top - 1].iter().any(|it| *it != 0);
         let head = u128::from(digits[top]) << 64 | u128::from(digits[top - 1]);
-        let exponent = 64 * ((self.first + top) as i32 - 2) + UNIT_EXPONENT;
+        let exponent = 64 * ((self.first + top) as i32 - 2) + UNIT_EXPONENT + power;
         Some(libm::scalbn(
             (head | u128::from(is_inexact)) as f64,
             exponent,
@@ -162,6 +177,21 @@ mod tests {
             (&[f64::NEG_INFINITY, 1.0, f64::INFINITY], f64::NAN),
         ] {
             assert_eq!(sum(numbers).to_bits(), expected.to_bits(), "{numbers:?}");
+        }
+    }
+
+    #[test]
+    fn a_mean_does_not_overflow_with_its_sum() {
+        for (numbers, expected) in [
+            (&[][..], 0.0),
+            (&[f64::MAX; 2], f64::MAX),
+            (&[f64::MIN; 7], f64::MIN),
+            (&[f64::MAX, f64::MAX, 0.0, 0.0], f64::MAX / 2.0),
+            (&[f64::MAX, f64::MAX, f64::NEG_INFINITY], f64::NEG_INFINITY),
+        ] {
+            let mut sum = ExactSum::default();
+            numbers.iter().for_each(|it| sum.add(*it));
+            assert_eq!(sum.mean(numbers.len() as u64), expected, "{numbers:?}");
         }
     }
 
