@@ -97,3 +97,26 @@ impl Merged {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use search::index::Cells;
+    use search::schema::Schema;
+
+    use super::*;
+
+    #[test]
+    fn an_aggregation_keeps_more_hits_than_one_shard_may_return() {
+        let words = |line: &'static str| Vec::from_iter(line.split(' ').map(str::as_bytes));
+        let schema = Schema::parse(&words("SCHEMA n NUMERIC")).unwrap();
+        let call = Call::parse(&words("FT.AGGREGATE i * GROUPBY 0"), &schema).unwrap();
+        let half = call.selection(Timestamp::ZERO).unwrap().count / 2 + 1;
+        let mut part = Packed::of_rows(Vec::new());
+        (0..half).for_each(|_| part.push_row(b"", &Cells::new()));
+        part.total = half as u64;
+        let (mut merged, cutoff) = Merged::new(&call, vec![part; 2]).unwrap();
+        assert_eq!(cutoff, Cutoff::default());
+        assert_eq!([merged.found.total, merged.count()], [2 * half as u64; 2]);
+        assert_eq!(merged.take_hits(&call).1.flatten().count(), 2 * half);
+    }
+}
