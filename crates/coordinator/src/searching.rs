@@ -166,7 +166,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
                 | Verb::Get
                 | Verb::MGet
                 | Verb::Profile
-        );
+        ) && (verb != Verb::Cursor || !self.cursors_check_definitions());
         let attempt = async |it: &mut Self| it.attempt(verb, args).await;
         let (Ok(reply) | Err(reply)) = self.with_definitions(needs_refresh, attempt).await;
         reply

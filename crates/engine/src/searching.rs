@@ -1,5 +1,6 @@
 //! A shard's part of a search (ADR 57). These commands change no data, and no result of a search is logged.
 
+mod aggregation;
 mod cursor;
 mod local;
 mod messages;
@@ -14,12 +15,12 @@ use command_spec::reply::NO_MEMORY;
 use command_spec::{Command, Flags, Handler, Loads, Meter, Reach, Reply, Spec, internal};
 use keyspace::indexes::{Maintained, definitions, row_bytes, with_source};
 use keyspace::{Keyspace, Located, PrefetchKey, ShardState, tier};
-use search::aggregate::{Aggregation, Combiner};
+use search::aggregate::Aggregation;
 use search::content::{Fields, Loader, Projection};
-use search::index::{Cells, Found, Hit, Match, Packed, Selection, Statistics};
+use search::index::{Cells, Found, Hit, Packed, Selection, Statistics};
 use search::request::Search;
 use search::schema::{FieldId, FieldKind, Schema};
-use search::{Error, Value, Work, source};
+use search::{Error, Work, source};
 
 pub use cursor::{CURSOR, CursorCall, Page};
 pub use local::{Declined, LocalIndex};
@@ -448,14 +449,7 @@ impl<'p> Part<'p> {
             && aggregation.takes_rows()
             && self.reads_numerals
         {
-            let projection = &aggregation.projection;
-            let combine = |it| self.combine(it, selection, projection, work);
-            return match aggregation.combiner().map(combine) {
-                Some(Ok(found)) => Ok(found),
-                Some(Err(stop @ Stop::Query(Error::OutOfWork))) => Err(stop),
-                // Rows may fit where groups do not. And the coordinator reports the first row that fails in the order of all keys.
-                Some(Err(_)) | None => self.find_rows(selection, projection, work),
-            };
+            return self.aggregate(aggregation, selection, work);
         }
         let mut found = Packed::default();
         let keep = |hit| found.push(&hit);
@@ -487,8 +481,8 @@ impl<'p> Part<'p> {
         let mut add = |hits: &mut Vec<Hit>, work: &mut Work| {
             for group in hits.chunks_mut(Keyspace::PREFETCHED) {
                 let skipped = loaded_from.saturating_sub(count).min(group.len());
-                if loader.is_some() {
-                    self.prefetch(&group[skipped..], |it| &it.key);
+                if let Some(loader) = &loader {
+                    self.prefetch(loader, &group[skipped..], |it| &it.key);
                 }
                 count += group.len();
                 for (at, mut hit) in group.iter_mut().map(std::mem::take).enumerate() {
@@ -533,39 +527,15 @@ impl<'p> Part<'p> {
     }
 
     /// Prefetches the documents of at most [`Keyspace::PREFETCHED`] items. Naming a field also fetches the table of a large hash.
-    fn prefetch<T>(&self, items: &[T], key: impl Fn(&T) -> &[u8]) {
+    fn prefetch<T>(&self, loader: &Loader<'_>, items: &[T], key: impl Fn(&T) -> &[u8]) {
         let field = self.index.schema.fields.first();
-        let field = field.map(|it| &it.identifier.text[..]);
+        let field = (loader.first_identifier()).or(field.map(|it| &it.identifier.text[..]));
         let mut located = [Located::NONE; Keyspace::PREFETCHED];
         (self.state).prefetch(&mut located[..items.len()], |at| PrefetchKey {
             db: Db::default(),
             key: key(&items[at]),
             next: field.as_slice(),
         });
-    }
-
-    /// What a combiner makes of all matches.
-    fn combine(
-        &self,
-        mut combiner: Combiner<'_>,
-        selection: Selection<'_>,
-        projection: &Projection,
-        work: &mut Work,
-    ) -> Result<Packed, Stop> {
-        let (loader, time) = (self.loader(projection, selection)?, self.state.stamp());
-        let add = |found: Match<'_>, work: &mut Work| {
-            let loaded = match &loader {
-                Some(loader) => self.load(loader, (found.key(), time), work)?,
-                None => Fields::new(),
-            };
-            combiner.add(found, loaded, work)?;
-            self.check_size(combiner.memory_bytes())
-        };
-        let sortable = projection.sortable.as_deref().unwrap_or_default();
-        let query = (selection.query, selection.time);
-        let steps = loader.as_ref().map_or(0, |_| LOAD_STEPS);
-        let total = (self.index.index).visit_matches(query, sortable, steps, work, add)?;
-        Ok(combiner.finish(total))
     }
 
     /// `None` if the index has all fields of the projection.
@@ -577,40 +547,6 @@ impl<'p> Part<'p> {
         let loader = Loader::new(projection, &self.index.schema, selection.query)?;
         let has_fields = projection.has_all || !projection.named.is_empty();
         Ok((has_fields && projection.sortable.is_none()).then_some(loader))
-    }
-
-    /// The hits of an aggregation that [takes rows](Aggregation::takes_rows).
-    fn find_rows(
-        &self,
-        selection: Selection<'_>,
-        projection: &Projection,
-        work: &mut Work,
-    ) -> Result<Packed, Stop> {
-        let loader = self.loader(projection, selection)?;
-        let (sortable, time) = (projection.sortable.as_deref(), self.state.stamp());
-        let names = || projection.named.iter().map(|it| &it.1);
-        let (mut found, mut bytes) = (Packed::of_rows(names().cloned().collect()), 0);
-        let add = |key: &[u8], cells: &mut Cells, work: &mut Work| {
-            if let Some(loader) = &loader {
-                // The fields are in the order of the names.
-                let mut positions = names().zip(0..=u16::MAX);
-                for (name, value) in self.load(loader, (key, time), work)? {
-                    cells.extend(positions.find(|it| *it.0 == name).map(|it| (it.1, value)));
-                }
-            }
-            let each = cells.iter().map(|(at, value)| {
-                let name = &projection.named[usize::from(*at)].1;
-                size_of::<(Vec<u8>, Value)>() + name.len() + value.memory_bytes()
-            });
-            bytes += size_of::<Hit>() + size_of::<Fields>() + key.len() + each.sum::<usize>();
-            self.check_size(bytes)?;
-            found.push_row(key, cells);
-            Ok::<_, Stop>(())
-        };
-        let total =
-            (self.index.index).visit_rows(selection, sortable.unwrap_or_default(), work, add)?;
-        (found.total, found.unpacked_bytes) = (total, bytes as u64);
-        Ok(found)
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Stop> {
@@ -625,6 +561,18 @@ impl<'p> Part<'p> {
         Err(Stop::Refused(refusal))
     }
 
+    /// Counts an access to a document at `time`, and runs `read` on it.
+    fn access<R>(
+        &self,
+        (key, time): (&[u8], Timestamp),
+        work: &mut Work,
+        read: impl FnOnce(source::Source<'_>, &mut Work) -> Result<R, Error>,
+    ) -> Result<Option<R>, Error> {
+        work.spend(LOAD_STEPS)?;
+        (self.state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
+        self.read((key, time), work, read)?.transpose()
+    }
+
     /// Counts an access to a document at `time`, and reads its fields.
     fn load(
         &self,
@@ -632,10 +580,8 @@ impl<'p> Part<'p> {
         (key, time): (&[u8], Timestamp),
         work: &mut Work,
     ) -> Result<Fields, Error> {
-        work.spend(LOAD_STEPS)?;
-        (self.state.live(Db::default(), key, time)).inspect(|it| it.touch(time));
-        let loaded = self.read((key, time), work, |it, work| loader.load(key, it, work))?;
-        let mut fields = loaded.transpose()?.unwrap_or_default();
+        let loaded = self.access((key, time), work, |it, work| loader.load(key, it, work))?;
+        let mut fields = loaded.unwrap_or_default();
         self.adapt(&mut fields);
         Ok(fields)
     }
@@ -662,7 +608,7 @@ impl<'p> Part<'p> {
         let loader = Loader::new(projection, &self.index.schema, selection.query)?;
         let (mut all, mut bytes) = (Vec::new(), 0);
         for group in keys.chunks(Keyspace::PREFETCHED) {
-            self.prefetch(group, |it| it.as_ref());
+            self.prefetch(&loader, group, |it| it.as_ref());
             for key in group.iter().map(AsRef::as_ref) {
                 let fields = all.push_mut(self.load(&loader, (key, time), work)?);
                 bytes += size_of::<Hit>() + key.len() + row_bytes(fields);

@@ -7,6 +7,7 @@
 
 mod arguments;
 mod combiner;
+mod encoded;
 mod group;
 mod partial;
 mod pipeline;
@@ -19,17 +20,16 @@ mod sum;
 #[cfg(test)]
 mod tests;
 
-use base::layout::List;
-
 use self::arguments::Arguments;
 pub use self::combiner::Combiner;
+pub use self::encoded::EncodedRows;
 pub use self::pipeline::Pipeline;
 use self::plan::{Plan, Source};
-use crate::content::{Fields, Projection};
-use crate::index::Order;
+use crate::Error;
+use crate::content::Projection;
+use crate::index::{Order, Scan};
 use crate::query::Query;
 use crate::schema::Schema;
-use crate::{Error, NamedValues};
 
 /// The most clauses of an aggregation.
 pub const CLAUSES_MAX: usize = 256;
@@ -121,6 +121,17 @@ impl Aggregation {
             && (self.plan.sources.iter()).all(|(_, source)| matches!(source, Source::Key))
     }
 
+    /// The scan that yields those rows. The fields of the projection must be loaded unless they are [sortable](Projection::sortable).
+    pub fn row_scan(&self) -> Scan {
+        let fields = self.projection.sortable.clone().unwrap_or_default();
+        Scan {
+            spelled: vec![true; fields.len()],
+            fields,
+            has_keys: true,
+            is_ordered: true,
+        }
+    }
+
     /// A run whose rows may take that much memory.
     pub fn start(&self, limit_bytes: usize) -> Pipeline<'_> {
         Pipeline::new(&self.plan, limit_bytes)
@@ -134,7 +145,7 @@ pub struct Rows {
     /// or without one of all rows.
     pub total: u64,
     /// In their order.
-    pub rows: Vec<Fields>,
+    pub rows: EncodedRows,
 }
 
-base::layout!(Rows { total, rows: List<NamedValues> });
+base::layout!(Rows { total, rows });

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use json::{Kind, View};
 
 use self::highlight::Marker;
+use crate::index::Cells;
 use crate::query::Query;
 use crate::schema::{FieldId, FieldKind, Identifier, KeyType, Schema};
 use crate::source::{self, KEY, Source};
@@ -78,6 +79,7 @@ pub struct Loader<'l> {
 
 /// One of [`Projection::named`].
 struct Column<'l> {
+    position: u16,
     name: &'l [u8],
     /// `None` for the key.
     identifier: Option<Identifier>,
@@ -184,7 +186,7 @@ impl<'l> Loader<'l> {
             .filter(|field| (marker.as_ref()).is_some_and(|it| it.marks(&field.identifier.text)))
             .map(|field| (&field.name, &field.name));
         let named = projection.named.iter().map(|(wanted, name)| (wanted, name));
-        for (wanted, name) in named.chain(beside) {
+        for ((wanted, name), position) in named.chain(beside).zip(0..=u16::MAX) {
             let attribute = schema.field(wanted).map(|it| it.1);
             let identifier = match attribute {
                 Some(field) => Some(field.identifier.clone()),
@@ -195,6 +197,7 @@ impl<'l> Loader<'l> {
             if taken.insert(name.as_slice()) {
                 let is_numeric = attribute.is_some_and(|it| it.kind == FieldKind::Numeric);
                 columns.push(Column {
+                    position,
                     name,
                     identifier,
                     is_numeric,
@@ -286,6 +289,34 @@ impl<'l> Loader<'l> {
             }
         }
         Ok(fields)
+    }
+
+    /// The first field of a hash, or path, that it reads.
+    pub fn first_identifier(&self) -> Option<&[u8]> {
+        (self.columns.iter()).find_map(|it| Some(&it.identifier.as_ref()?.text[..]))
+    }
+
+    /// Appends the named fields that the document has, without highlighting.
+    ///
+    /// # Errors
+    /// As [`Loader::load`].
+    pub fn add_cells(
+        &self,
+        (key, source): (&[u8], Source<'_>),
+        cells: &mut Cells,
+        work: &mut Work,
+    ) -> Result<(), Error> {
+        let bytes = LOADED_BYTES_MAX;
+        let budget = &mut Budget { work, bytes };
+        for column in &self.columns {
+            budget.copy(column.name.len())?;
+            let value = match &column.identifier {
+                Some(it) => self.value((it, column.is_numeric), source, None, budget)?,
+                None => Some(budget.copy(key.len()).map(|()| Value::Text(key.to_vec()))?),
+            };
+            cells.extend(value.map(|it| (column.position, it)));
+        }
+        Ok(())
     }
 
     fn value(

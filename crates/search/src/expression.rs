@@ -88,6 +88,12 @@ impl Expression {
         evaluation.is_true(&self.root)
     }
 
+    /// Visits the position of each property whose [numeral](Value::Numeral) may give another result than its number, although that is
+    /// below 2^53.
+    pub(crate) fn visit_spelled(&self, visit: &mut dyn FnMut(usize)) {
+        self.root.visit_spelled(true, visit);
+    }
+
     /// Its value. Only `exists` may read a property that is `None`.
     pub(crate) fn evaluate<'v>(
         &self,
@@ -101,6 +107,25 @@ impl Expression {
             work,
         };
         evaluation.value(&self.root).map(Cow::into_owned)
+    }
+}
+
+impl Node {
+    /// `is_spelled` is whether the text of its own value is used.
+    fn visit_spelled(&self, is_spelled: bool, visit: &mut dyn FnMut(usize)) {
+        match self {
+            Node::Property(at) if is_spelled => visit(*at),
+            Node::Literal(_) | Node::Property(_) => {}
+            Node::Not(operand) => operand.visit_spelled(false, visit),
+            Node::Chain(first, rest) => {
+                first.visit_spelled(false, visit);
+                rest.iter().for_each(|it| it.1.visit_spelled(false, visit));
+            }
+            Node::Call(function, args) => {
+                let uses_texts = matches!(function, Function::Case | Function::Other(_));
+                (args.iter()).for_each(|it| it.visit_spelled(uses_texts, visit));
+            }
+        }
     }
 }
 

@@ -10,6 +10,7 @@
 //! A query is checked against both documents of each change. Postings and statistics have only the live documents, which may have expired.
 
 mod batch;
+mod column_cache;
 mod document;
 mod finder;
 mod geo;
@@ -42,18 +43,17 @@ use base::Timestamp;
 use vectors::Vectors;
 pub use vectors::{LinkTask, SavedGraph};
 
+use self::column_cache::ColumnCache;
 use self::lexicon::Dictionary;
 use self::lifetimes::Lifetimes;
-pub use self::matched::Match;
+pub use self::matched::{Match, Scan};
 pub(crate) use self::packed::Combined;
 pub use self::packed::{Cells, Packed, PackedRow, Piece};
 use self::plan::Plan;
-use self::preload::Wanted;
 use self::rank::Rank;
 use self::run::{Past, Run};
 use self::scoring::Basis;
 use self::store::{Change, SEEK_STEPS, Store};
-use self::terms::CHECK_STEPS;
 use crate::content::{Fields, Projection};
 use crate::query::{Query, Scorer};
 use crate::schema::{FieldId, Schema};
@@ -280,6 +280,7 @@ impl Remembered {
 pub struct Index {
     store: Store,
     lifetimes: Lifetimes,
+    cache: ColumnCache,
     /// The oldest first.
     changes: VecDeque<Remembered>,
     retired_bytes: usize,
@@ -292,6 +293,7 @@ impl Index {
         Index {
             store: Store::new(schema, seed),
             lifetimes: Lifetimes::default(),
+            cache: ColumnCache::default(),
             changes: VecDeque::new(),
             retired_bytes: 0,
             sequence: 0,
@@ -375,6 +377,9 @@ impl Index {
             retired_bytes,
         });
         self.retired_bytes += retired_bytes;
+        if self.cache.memory_bytes() > 0 {
+            (self.cache).follow(&self.store, change.new, self.cache_limit_bytes());
+        }
         while self.retired_bytes > RETIRED_BYTES_MAX {
             steps += self.forget_oldest();
         }
@@ -528,52 +533,6 @@ impl Index {
         run.visit_hits(&expired, projection, read_text, work, visit)
     }
 
-    /// Visits the key of each hit, with its values of these `SORTABLE` fields. Returns the total. The order must be [`Order::Any`],
-    /// without KNN.
-    ///
-    /// # Errors
-    /// [`Error::OutOfWork`], or that of `visit`.
-    pub fn visit_rows<E: From<Error>>(
-        &self,
-        selection: Selection<'_>,
-        fields: &[FieldId],
-        work: &mut Work,
-        visit: impl FnMut(&[u8], &mut Cells, &mut Work) -> Result<(), E>,
-    ) -> Result<u64, E> {
-        assert_eq!(selection.resolved_order(), Order::Any);
-        let expired = self.store.bitmap(self.expired(selection.time, work)?);
-        let plan = Plan::new(&self.store, &selection.query.root, work)?;
-        let statistics = Statistics::default();
-        let run = Run::new(&self.store, selection, plan, &statistics, work)?;
-        run.visit_rows(&expired, fields, work, visit)
-    }
-
-    /// Visits all matches in no certain order, and returns their number. `visit` may read these `SORTABLE` fields, and spends at least
-    /// `visit_steps` each time. The query must have no KNN.
-    ///
-    /// # Errors
-    /// [`Error::OutOfWork`], or that of `visit`.
-    pub fn visit_matches<E: From<Error>>(
-        &self,
-        (query, time): (&Query, Timestamp),
-        fields: &[FieldId],
-        visit_steps: u64,
-        work: &mut Work,
-        mut visit: impl FnMut(Match<'_>, &mut Work) -> Result<(), E>,
-    ) -> Result<u64, E> {
-        assert!(query.knn.is_none());
-        let (store, expired) = (&self.store, self.store.bitmap(self.expired(time, work)?));
-        let plan = Plan::new(store, &query.root, work)?;
-        let matches = store.matches(&plan, query, &expired, work)?;
-        // This is paid first, so that a request that is too short for it fails before it has done the work.
-        work.spend(matches.len() * (1 + CHECK_STEPS * fields.len() as u64))?;
-        work.expect(matches.len() * visit_steps)?;
-        for (_, document) in store.read_ahead(&*matches, Wanted::fields(fields)) {
-            visit(Match { store, document }, work)?;
-        }
-        Ok(matches.len())
-    }
-
     /// False only if, with these statistics, no change since that [sequence](Index::sequence) has affected the merged result at any time:
     /// neither its total, nor the wanted hits, nor their documents.
     ///
@@ -635,6 +594,7 @@ impl Index {
         let mut counts = self.store.counts();
         let changes_bytes = self.changes.capacity() * size_of::<Remembered>();
         counts.memory_bytes += (changes_bytes + self.lifetimes.memory_bytes()) as u64;
+        counts.memory_bytes += self.cache.memory_bytes() as u64;
         counts
     }
 
@@ -643,7 +603,7 @@ impl Index {
         self.retired_bytes
     }
 
-    /// Its memory without what it frees by itself: the remembered changes, and removed vectors.
+    /// Its memory without what it frees by itself: the remembered changes, cached columns, and removed vectors.
     pub fn lasting_bytes(&self) -> usize {
         let removed: usize = self.vectors().map(|it| it.1.removed_bytes()).sum();
         let all = self.store.counts().memory_bytes as usize + self.lifetimes.memory_bytes();

@@ -61,9 +61,12 @@ impl Work {
         result
     }
 
-    /// Fails at once unless so many steps are left, which the caller is sure to spend. A request that is too short for its work is
+    /// Fails at once unless so many steps are left, which the caller expects to spend. A request that is too short for its work is
     /// repeated with more steps, and so wastes none.
-    pub(crate) fn expect(&mut self, steps: u64) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// As [`Work::spend`].
+    pub fn expect(&mut self, steps: u64) -> Result<(), Error> {
         match steps <= self.left {
             true => Ok(()),
             false => self.spend(steps),

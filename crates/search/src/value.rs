@@ -47,6 +47,18 @@ impl Value {
         }
     }
 
+    /// Stores a text in the memory of the one that it replaces.
+    #[inline]
+    pub(crate) fn set_text(place: &mut Option<Value>, text: &[u8]) {
+        match place {
+            Some(Value::Text(old)) => {
+                old.clear();
+                old.extend_from_slice(text);
+            }
+            _ => *place = Some(Value::Text(text.to_vec())),
+        }
+    }
+
     /// Replaces each [`Value::Numeral`] in it by its number.
     pub fn drop_numerals(&mut self) {
         self.replace_numerals(|number, _| Value::Number(number));
@@ -138,6 +150,7 @@ impl Value {
     }
 
     /// A number, or a text that is one.
+    #[inline]
     pub fn to_number(&self) -> Option<f64> {
         match self {
             Value::Number(number) | Value::Numeral(number, _) => Some(*number),
@@ -147,15 +160,22 @@ impl Value {
     }
 
     /// About the memory that it takes.
+    #[inline]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Value>()
             + match self {
                 Value::Null | Value::Number(_) => 0,
                 Value::Numeral(_, text) => text.len(),
                 Value::Text(text) => text.len(),
-                Value::List(items) => items.iter().map(Value::memory_bytes).sum(),
+                Value::List(items) => list_bytes(items),
             }
     }
+}
+
+/// It is apart so that [`Value::memory_bytes`] is not recursive, and can be inlined.
+#[inline(never)]
+fn list_bytes(items: &[Value]) -> usize {
+    items.iter().map(Value::memory_bytes).sum()
 }
 
 /// Whether [`Value::to_text`] is sure to give this text for its number.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::Feature;
 use base::layout::{Layout, Plain};
 use engine::Reply;
 use engine::argument::{is, parse_integer};
@@ -55,15 +56,23 @@ impl<H: TransactionHost> Searcher<'_, H> {
         drop((pieces, packed, hits));
         drop(merged);
         let Some(cursor) = aggregation.cursor else {
-            return Ok(replies::rows(total, rows, self.is_resp3));
+            return Ok(replies::rows(total, &rows, self.is_resp3)?);
         };
-        let (rest, mut id) = (rows.split_off(cursor.count.min(rows.len())), 0);
-        if !rest.is_empty() {
+        let (first, mut id) = (rows.take_first(cursor.count, usize::MAX), 0);
+        if !rows.is_empty() {
             id = (self.rng.draw() >> (u64::BITS - CURSOR_BITS)).max(1);
-            let open = CursorCall::Open(cursor.count as u64, cursor.idle_ms, rest);
+            let open = CursorCall::Open(cursor.count as u64, cursor.idle_ms, rows);
             self.call_cursor(id, target, open).await?;
         }
-        Ok(replies::page(replies::rows(total, rows, self.is_resp3), id))
+        Ok(replies::page(
+            replies::rows(total, &first, self.is_resp3)?,
+            id,
+        ))
+    }
+
+    /// Whether shard 0 notices outdated definitions when a cursor is used.
+    pub(super) fn cursors_check_definitions(&self) -> bool {
+        self.host.has_feature(Feature::ManyIndexes)
     }
 
     /// `FT.CURSOR READ` and `DEL`.
@@ -72,9 +81,10 @@ impl<H: TransactionHost> Searcher<'_, H> {
             let number = parse_integer(arg)
                 .filter(|it| *it > 0)
                 .map(i64::cast_unsigned);
-            number.ok_or(Stop::Reply(refusals::text(refusal)))
+            number.ok_or(Stop::Unless(refusals::text(refusal)))
         };
-        let (target, nonce) = (self.target(args[2])?, self.rng.draw());
+        // All attempts have one nonce: a request that finds the definitions outdated may have run once before they changed.
+        let (target, nonce) = (self.target(args[2])?, self.rng.clone().draw());
         let id = positive(args[3], "Cursor not found")?;
         let count = match args[4..] {
             [] if is(args[1], "del") => {
@@ -86,7 +96,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
             [option, count] if is(option, "count") => {
                 positive(count, "ERR COUNT must be a positive integer")?
             }
-            _ => return Err(Stop::Reply(refusals::text("ERR syntax error"))),
+            _ => return Err(Stop::Unless(refusals::text("ERR syntax error"))),
         };
         let page = match self
             .call_cursor(id, &target, CursorCall::Read(nonce, count))
@@ -96,16 +106,23 @@ impl<H: TransactionHost> Searcher<'_, H> {
             _ => None,
         };
         let Page { is_last, rows } = page.ok_or(shard::Refusal::Busy)?;
-        let rows = replies::rows(rows.len() as u64, rows, self.is_resp3);
+        let rows = replies::rows(rows.len() as u64, &rows, self.is_resp3)?;
         Ok(replies::page(rows, if is_last { 0 } else { id }))
     }
 
     async fn call_cursor(&self, id: u64, target: &Target, request: CursorCall) -> Outcome {
-        let encoded = Plain::encode(&request);
+        let checks = self.cursors_check_definitions() && !matches!(request, CursorCall::Open(..));
+        let (encoded, version) = (Plain::encode(&request), self.known.version().to_le_bytes());
         drop(request);
-        let args = [&id.to_le_bytes()[..], target.name.as_bytes(), &encoded];
-        match call(self.host, META, &CURSOR, &args).await {
+        let args = [
+            &id.to_le_bytes()[..],
+            target.name.as_bytes(),
+            &encoded,
+            &version,
+        ];
+        match call(self.host, META, &CURSOR, &args[..3 + usize::from(checks)]).await {
             error @ Reply::Error(_) => Err(Stop::Reply(error)),
+            Reply::Null => Err(Stop::Unless(refusals::reply(shard::Refusal::Busy))),
             reply => Ok(reply),
         }
     }

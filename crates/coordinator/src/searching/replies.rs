@@ -2,9 +2,11 @@
 
 use engine::Reply;
 use search::Value;
+use search::aggregate::EncodedRows;
 use search::content::Fields;
 use search::index::Found;
 use search::request::Search;
+use shard::Refusal;
 
 pub(super) fn bulk(bytes: impl Into<Vec<u8>>) -> Reply<'static> {
     Reply::Bulk(bytes.into().into())
@@ -120,16 +122,23 @@ pub(super) fn search(search: &Search, found: Found, is_resp3: bool) -> Reply<'st
     result(found.total, elements, is_resp3)
 }
 
-pub(super) fn rows(total: u64, rows: Vec<Fields>, is_resp3: bool) -> Reply<'static> {
+pub(super) fn rows(
+    total: u64,
+    rows: &EncodedRows,
+    is_resp3: bool,
+) -> Result<Reply<'static>, Refusal> {
     let mut elements = Vec::with_capacity(rows.len() + 1);
-    for row in rows {
-        push_result(
-            &mut elements,
-            vec![("extra_attributes", fields(row))],
-            is_resp3,
-        );
+    for row in rows.decode(|name, it| (bulk(name), value(it))) {
+        let row = Reply::Map(row.map_err(|_| Refusal::Busy)?);
+        elements.push(match is_resp3 {
+            true => map([
+                ("extra_attributes", row),
+                ("values", Reply::Array(Vec::new())),
+            ]),
+            false => row,
+        });
     }
-    result(total, elements, is_resp3)
+    Ok(result(total, elements, is_resp3))
 }
 
 /// A page of rows with the cursor id, which is 0 after the last page.

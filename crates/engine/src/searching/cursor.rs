@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
-use base::layout::{Layout, List, Plain};
+use base::layout::{Layout, Plain};
 use base::{layout, tagged};
 use command_spec::argument::{SYNTAX, owned};
 use command_spec::estimate::transient;
 use command_spec::{Command, Flags, Handler, Loads, Reach, ReadContext, Reply, Spec};
 use keyspace::ShardState;
-use search::NamedValues;
-use search::content::Fields;
+use search::aggregate::EncodedRows;
 
 /// Takes a cursor's id as a little-endian u64, the name of its index, and a [`CursorCall`]. Returns a [`Page`], `OK` or the client's error.
+///
+/// From format 5 on, it takes an optional argument: the version of the settings that the caller has, as a little-endian u64. If that is
+/// outdated, it does nothing and returns null.
 pub static CURSOR: Command = Spec {
     name: "cursor",
-    arity: 4,
+    arity: -4,
     flags: Flags::READONLY,
     reach: Reach::Of(|args, _, _| 16 * args[3].len()),
     loads: Loads::Nothing,
@@ -29,7 +31,7 @@ pub static CURSOR: Command = Spec {
 #[derive(Clone, Debug, PartialEq)]
 pub enum CursorCall {
     /// Opens a cursor with a page size, an idle timeout in milliseconds, and its rows.
-    Open(u64, u64, Vec<Fields>),
+    Open(u64, u64, EncodedRows),
     /// Reads a page. Holds a nonce that identifies the request if it is retried, and the page size or 0 for the cursor's default.
     Read(u64, u64),
     /// Closes the cursor. Holds a nonce, as for `Read`.
@@ -37,7 +39,7 @@ pub enum CursorCall {
 }
 
 tagged!(CursorCall, "cursor call", {
-    0 => Open(count, idle_ms, rows: List<NamedValues>),
+    0 => Open(count, idle_ms, rows),
     1 => Read(nonce, count),
     2 => Close(nonce),
 });
@@ -48,12 +50,15 @@ pub struct Page {
     /// Whether the cursor has ended.
     pub is_last: bool,
     /// The rows of the page, in result order.
-    pub rows: Vec<Fields>,
+    pub rows: EncodedRows,
 }
 
-layout!(Page { is_last, rows: List<NamedValues> });
+layout!(Page { is_last, rows });
 
 fn run(state: &ShardState, args: &[&[u8]], context: ReadContext) -> Option<Reply<'static>> {
+    if (args.get(4)).is_some_and(|known| *known != state.settings().version().to_le_bytes()) {
+        return Some(Reply::Null);
+    }
     let (cursors, now) = (&state.indexes.cursors, context.now);
     let id = (
         Plain::decode(args[1], "id").ok()?,

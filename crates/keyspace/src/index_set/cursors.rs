@@ -2,18 +2,19 @@
 //!
 //! A read-only request may run twice, so every call here is idempotent.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use base::{Timestamp, lock};
+use search::aggregate::EncodedRows;
 use search::content::Fields;
 
 /// One page of a cursor's rows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CursorPage {
     /// The rows, in result order.
-    pub rows: Vec<Fields>,
+    pub rows: EncodedRows,
     /// Whether this is the last page.
     pub is_last: bool,
 }
@@ -28,18 +29,49 @@ pub fn row_bytes(row: &Fields) -> usize {
 
 struct Cursor {
     index: String,
-    rows: VecDeque<Fields>,
+    /// Empty once the cursor has ended.
+    rows: EncodedRows,
     count: usize,
-    bytes: usize,
     idle: Duration,
     used_at: Timestamp,
     /// The nonce that identifies the last read request, and the page that it returned. A retry with that nonce gets the same page.
     last: Option<(u64, CursorPage)>,
 }
 
-/// The open aggregation cursors, by id.
+impl Cursor {
+    fn memory_bytes(&self) -> usize {
+        let page = self.last.as_ref().map_or(0, |it| it.1.rows.memory_bytes());
+        size_of::<Cursor>() + self.index.len() + self.rows.memory_bytes() + page
+    }
+}
+
+/// The cursors by id, with their totals.
 #[derive(Default)]
-pub struct Cursors(Mutex<BTreeMap<u64, Cursor>>);
+struct Table {
+    all: BTreeMap<u64, Box<Cursor>>,
+    /// Those that have not ended.
+    open: usize,
+    bytes: usize,
+}
+
+impl Table {
+    fn insert(&mut self, id: u64, cursor: Box<Cursor>) {
+        self.open += usize::from(!cursor.rows.is_empty());
+        self.bytes += cursor.memory_bytes();
+        self.all.insert(id, cursor);
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Box<Cursor>> {
+        let cursor = self.all.remove(&id)?;
+        self.open -= usize::from(!cursor.rows.is_empty());
+        self.bytes -= cursor.memory_bytes();
+        Some(cursor)
+    }
+}
+
+/// The open aggregation cursors.
+#[derive(Default)]
+pub struct Cursors(Mutex<Table>);
 
 impl Cursors {
     /// The maximum number of open cursors.
@@ -56,71 +88,84 @@ impl Cursors {
     pub fn open(
         &self,
         (id, index): (u64, &str),
-        rows: Vec<Fields>,
+        rows: EncodedRows,
         (count, idle): (usize, Duration),
         (now, free_bytes): (Timestamp, usize),
     ) -> bool {
-        let bytes = rows.iter().map(row_bytes).sum::<usize>();
-        let mut all = lock(&self.0);
-        all.remove(&id);
-        let open = all.values().filter(|it| !it.rows.is_empty()).count();
-        let used: usize = all.values().map(|it| it.bytes).sum();
-        let fits = open < Self::COUNT_MAX && used + bytes <= Self::BYTES_MAX.min(free_bytes);
-        let cursor = Cursor {
+        let cursor = Box::new(Cursor {
             index: index.to_owned(),
-            rows: rows.into(),
+            rows,
             count,
-            bytes,
             idle,
             used_at: now,
             last: None,
-        };
-        all.extend(fits.then_some((id, cursor)));
+        });
+        let mut table = lock(&self.0);
+        table.remove(id);
+        let fits = table.open < Self::COUNT_MAX
+            && table.bytes + cursor.memory_bytes() <= Self::BYTES_MAX.min(free_bytes);
+        if fits {
+            table.insert(id, cursor);
+        }
         fits
     }
 
     /// Returns the next page, or the previous page again for the same nonce. `None` if the index has no such cursor.
     pub fn read(
         &self,
-        (id, index): (u64, &str),
+        id: (u64, &str),
         count: Option<usize>,
         nonce: u64,
         now: Timestamp,
     ) -> Option<CursorPage> {
-        let mut all = lock(&self.0);
-        let cursor = all.get_mut(&id).filter(|it| it.index == index)?;
-        if let Some((_, page)) = cursor.last.as_ref().filter(|it| it.0 == nonce) {
-            return Some(page.clone());
-        }
-        cursor.rows.front()?;
-        let (wanted, mut bytes) = (cursor.rows.iter().take(count.unwrap_or(cursor.count)), 0);
-        let fitting = wanted.take_while(|row| {
-            let fits = bytes < Self::PAGE_BYTES;
-            bytes += row_bytes(row) * usize::from(fits);
-            fits
-        });
-        let count = fitting.count();
-        let page = CursorPage {
-            rows: cursor.rows.drain(..count).collect(),
-            is_last: cursor.rows.is_empty(),
-        };
-        if page.is_last {
-            (cursor.idle, cursor.bytes, cursor.rows) = (Self::ENDED, bytes, VecDeque::new());
-        }
-        (cursor.used_at, cursor.last) = (now, Some((nonce, page.clone())));
-        Some(page)
+        self.advance(id, nonce, now, |it| {
+            (it.rows).take_first(count.unwrap_or(it.count), Self::PAGE_BYTES)
+        })
     }
 
     /// Drops the rows of a cursor. False if the index has no such cursor.
     pub fn close(&self, id: (u64, &str), nonce: u64, now: Timestamp) -> bool {
-        if let Some(cursor) = lock(&self.0).get_mut(&id.0).filter(|it| it.index == id.1) {
-            cursor.rows.truncate(1);
+        let drop_rows = |cursor: &mut Cursor| {
+            cursor.rows = EncodedRows::default();
+            EncodedRows::default()
+        };
+        self.advance(id, nonce, now, drop_rows).is_some()
+    }
+
+    /// Returns the rows that `take` removes as a page, unless the request is a retry or the cursor has ended.
+    fn advance(
+        &self,
+        (id, index): (u64, &str),
+        nonce: u64,
+        now: Timestamp,
+        take: impl FnOnce(&mut Cursor) -> EncodedRows,
+    ) -> Option<CursorPage> {
+        let mut table = lock(&self.0);
+        let cursor = table.all.get(&id).filter(|it| it.index == index)?;
+        if let Some((_, page)) = cursor.last.as_ref().filter(|it| it.0 == nonce) {
+            return Some(page.clone());
+        } else if cursor.rows.is_empty() {
+            return None;
         }
-        self.read(id, Some(1), nonce, now).is_some()
+        let mut cursor = table.remove(id)?;
+        let page = CursorPage {
+            rows: take(&mut cursor),
+            is_last: cursor.rows.is_empty(),
+        };
+        if page.is_last {
+            cursor.idle = Self::ENDED;
+        }
+        (cursor.used_at, cursor.last) = (now, Some((nonce, page.clone())));
+        table.insert(id, cursor);
+        Some(page)
     }
 
     /// Drops the cursors that have been idle for too long.
     pub fn expire(&self, now: Timestamp) {
-        lock(&self.0).retain(|_, it| now.since(it.used_at) <= it.idle);
+        let mut table = lock(&self.0);
+        let idle = (table.all.iter()).filter(|(_, it)| now.since(it.used_at) > it.idle);
+        for id in Vec::from_iter(idle.map(|it| *it.0)) {
+            table.remove(id);
+        }
     }
 }

@@ -466,9 +466,15 @@ fn replaced_documents_do_not_count_as_memory_and_are_bounded() {
 #[test]
 fn a_cursor_repeats_a_page_only_for_the_same_request() {
     let (cursors, id, now) = (Cursors::default(), (9, "i"), Timestamp::from_millis(1000));
-    let row = |it: u8| vec![(vec![it], search::Value::Null)];
+    let rows = |names: &[u8]| {
+        let mut rows = search::aggregate::EncodedRows::default();
+        for name in names.chunks(1) {
+            rows.push(std::iter::once((name, &search::Value::Null)));
+        }
+        rows
+    };
     let idle = std::time::Duration::from_secs(1);
-    let open = |free| cursors.open(id, (0..3).map(row).collect(), (2, idle), (now, free));
+    let open = |free| cursors.open(id, rows(b"abc"), (2, idle), (now, free));
     assert!(!open(10) && open(1 << 20));
     let read = |nonce| {
         cursors
@@ -476,10 +482,7 @@ fn a_cursor_repeats_a_page_only_for_the_same_request() {
             .map(|it| (it.rows, it.is_last))
     };
     assert_eq!(cursors.read((9, "other"), None, 1, now), None);
-    let (first, last) = (
-        Some((vec![row(0), row(1)], false)),
-        Some((vec![row(2)], true)),
-    );
+    let (first, last) = (Some((rows(b"ab"), false)), Some((rows(b"c"), true)));
     assert_eq!(
         [1, 1, 2, 2, 3].map(read),
         [first.clone(), first, last.clone(), last, None]
@@ -488,4 +491,7 @@ fn a_cursor_repeats_a_page_only_for_the_same_request() {
     assert!(open(1 << 20));
     cursors.expire(Timestamp::from_millis(2001));
     assert_eq!(read(6), None);
+    let open_other = |id| cursors.open((id, "i"), rows(b"a"), (2, idle), (now, usize::MAX));
+    assert!((0..Cursors::COUNT_MAX as u64).all(open_other) && !open_other(u64::MAX));
+    assert!(cursors.close(id, 7, now) && open_other(u64::MAX));
 }

@@ -8,11 +8,13 @@ use std::ops::Range;
 
 use base::field::DecodeError;
 
-use super::Rows;
 use super::group::Groups;
 use super::plan::{Plan, Source, Step};
-use super::row::{Drained, Memory, Row, fields_bytes, invalid_part, within_row_steps};
+use super::row::{
+    Drained, Memory, Row, fields_bytes, invalid_part, property_bytes, within_row_steps,
+};
 use super::sort::Sorter;
+use super::{EncodedRows, Rows};
 use crate::content::Fields;
 use crate::index::{Hit, PackedRow, Piece};
 use crate::{Error, Value, Work};
@@ -30,7 +32,9 @@ pub struct Pipeline<'a> {
     draining: usize,
     matches: Option<u64>,
     memory: Memory,
-    rows: Vec<Fields>,
+    /// Empty. The next hit reuses its memory.
+    spare: Row,
+    rows: EncodedRows,
 }
 
 /// A [`Step`] with its state.
@@ -56,7 +60,8 @@ impl<'a> Pipeline<'a> {
             draining: 0,
             matches: None,
             memory: Memory::within(limit_bytes),
-            rows: Vec::new(),
+            spare: Row::default(),
+            rows: EncodedRows::default(),
         }
     }
 
@@ -71,7 +76,7 @@ impl<'a> Pipeline<'a> {
     /// # Errors
     /// An expression has failed, or a limit is reached.
     pub fn push(&mut self, hit: Hit, work: &mut Work) -> Result<(), Error> {
-        let mut row = Row::default();
+        let mut row = mem::take(&mut self.spare);
         for (cell, source) in &self.plan.sources {
             let value = match source {
                 Source::Key => Some(Value::Text(hit.key.clone())),
@@ -99,7 +104,7 @@ impl<'a> Pipeline<'a> {
     /// # Errors
     /// The same, or the row is invalid.
     pub fn push_row(&mut self, packed: PackedRow<'_>, work: &mut Work) -> Result<(), Error> {
-        let mut row = Row::default();
+        let mut row = mem::take(&mut self.spare);
         for (cell, _) in &self.plan.sources {
             row.set(*cell, Some(Value::Text(packed.key.to_vec())));
         }
@@ -170,11 +175,14 @@ impl<'a> Pipeline<'a> {
     }
 
     /// Passes a row to that stage.
-    fn feed(&mut self, from: usize, row: Row, work: &mut Work) -> Result<(), Error> {
-        within_row_steps(work, |work| self.pass(from, row, work))
+    fn feed(&mut self, from: usize, mut row: Row, work: &mut Work) -> Result<(), Error> {
+        within_row_steps(work, |work| self.pass(from, &mut row, work))?;
+        row.clear();
+        self.spare = row;
+        Ok(())
     }
 
-    fn pass(&mut self, from: usize, mut row: Row, work: &mut Work) -> Result<(), Error> {
+    fn pass(&mut self, from: usize, row: &mut Row, work: &mut Work) -> Result<(), Error> {
         work.spend(20 + 4 * (row.cells.len() + row.rest.len()) as u64)?;
         for (stage, reached) in self.stages[from..]
             .iter_mut()
@@ -183,29 +191,29 @@ impl<'a> Pipeline<'a> {
             *reached += 1;
             match stage {
                 Stage::Stateless(step) => {
-                    if !step.apply(&mut row, work)? {
+                    if !step.apply(row, work)? {
                         return Ok(());
                     }
                 }
                 Stage::Limit(wanted) if wanted.contains(&(*reached - 1)) => {}
                 Stage::Limit(_) => return Ok(()),
                 Stage::Sort(sorter) => return sorter.add(row, &mut self.memory, work),
-                Stage::Group(groups) => return groups.add(&row, &mut self.memory, work),
+                Stage::Group(groups) => return groups.add(row, &mut self.memory, work),
             }
         }
         self.reached[self.stages.len()] += 1;
         work.spend(8 * self.plan.shown.len() as u64)?;
-        let mut fields = Fields::with_capacity(self.plan.shown.len() + row.rest.len());
-        for (name, cell) in &self.plan.shown {
-            let value = row.cells.get_mut(*cell).and_then(Option::take);
-            fields.extend(value.map(|value| (name.clone(), value)));
-        }
-        fields.append(&mut row.rest);
-        for (_, value) in &mut fields {
-            value.replace_numerals(|_, text| Value::Text(text.to_vec()));
-        }
-        // Missing properties leave unused capacity, which the limit does not count.
-        fields.shrink_to_fit();
-        self.memory.hold(fields_bytes(self.rows.push_mut(fields)))
+        let values =
+            (row.cells.iter_mut().flatten()).chain(row.rest.iter_mut().map(|it| &mut it.1));
+        values.for_each(|it| it.replace_numerals(|_, text| Value::Text(text.to_vec())));
+        let named =
+            (self.plan.shown.iter()).filter_map(|(name, cell)| Some((&name[..], row.get(*cell)?)));
+        let properties = named.chain(row.rest.iter().map(|it| (&it.0[..], &it.1)));
+        // The limit is on the rows as a reply has them.
+        let each = (properties.clone()).map(|(name, value)| property_bytes(name, value));
+        self.memory
+            .hold(size_of::<Fields>() + each.sum::<usize>())?;
+        self.rows.push(properties);
+        Ok(())
     }
 }

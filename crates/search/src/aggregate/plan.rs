@@ -3,7 +3,7 @@
 //! Until the first `GROUPBY`, a step that reads an attribute of the schema loads it. Rows show their properties in the order of
 //! their first mention, and then the fields of `LOAD *`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::arguments::{Arguments, Arrangement, Clause, Reduce, at_most, bad, number, without_at};
@@ -13,6 +13,7 @@ use super::row::{Row, SortKey};
 use super::{NAME_BYTES_MAX, SAMPLE_MAX};
 use crate::content::Projection;
 use crate::expression::{Expression, MATCHED_TERMS, PROPERTIES_MAX, excerpt, is_true};
+use crate::index::Cells;
 use crate::query::Query;
 use crate::schema::{Field, FieldId, FieldKind, KeyType, Schema};
 use crate::text::lower_case;
@@ -82,6 +83,13 @@ impl Target {
     }
 }
 
+/// Takes the values of [`Plan::named`] out of a row.
+pub(super) fn take_named(named: &[Target], row: &mut Row) -> Cells {
+    (named.iter().zip(0..=u16::MAX))
+        .filter_map(|(target, at)| Some((at, row.cell_mut(target.cell()?).take()?)))
+        .collect()
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Step {
     /// With the cells of its properties, and that of its result.
@@ -115,6 +123,21 @@ impl Step {
             Step::Limit(_) | Step::Sort(..) | Step::Group(_) => unreachable!("it has a state"),
         }
         Ok(true)
+    }
+
+    /// Adds the cells in which the text of a number can matter to it. A sort only compares them.
+    pub(super) fn add_spelled(&self, cells: &mut BTreeSet<usize>) {
+        match self {
+            Step::Apply(expression, inputs, _) | Step::Filter(expression, inputs) => {
+                expression.visit_spelled(&mut |at| cells.extend([inputs[at]]));
+            }
+            Step::FirstMatch(from, _) => cells.extend([*from]),
+            Step::Group(grouping) => {
+                cells.extend(&grouping.keys);
+                cells.extend(grouping.reducers.iter().filter_map(Reducer::kept_cell));
+            }
+            Step::Limit(_) | Step::Sort(..) => {}
+        }
     }
 }
 

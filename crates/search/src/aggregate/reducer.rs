@@ -6,6 +6,7 @@
 //! The result of one that [can merge](Reducer::can_merge) does not depend on the order of its rows: sums are exact, and of equal numbers
 //! the first [spelling](Value::compare_spelling) is kept.
 
+use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -142,7 +143,7 @@ impl Reducer {
             | Reducer::Distinct { cell, .. }
             | Reducer::Quantile { cell, .. } => {
                 let value = row.or_null(*cell);
-                return self.include(value, 1, work);
+                return self.include(Cow::Borrowed(value), 1, work);
             }
             Reducer::Deviation(..) | Reducer::First { .. } | Reducer::Sample { .. } => {
                 return self.add_in_order(row, work);
@@ -152,7 +153,12 @@ impl Reducer {
     }
 
     /// Adds a value that so many rows have, to a reducer that keeps values in any order.
-    fn include(&mut self, value: &Value, times: u64, work: &mut Work) -> Result<Resized, Error> {
+    fn include(
+        &mut self,
+        value: Cow<'_, Value>,
+        times: u64,
+        work: &mut Work,
+    ) -> Result<Resized, Error> {
         let entry_bytes = |count: usize, value: &Value| {
             value.memory_bytes() + if count == 0 { TREE_BYTES } else { ITEM_BYTES }
         };
@@ -163,7 +169,11 @@ impl Reducer {
                     new.number().is_some_and(|it| !it.is_nan())
                         && best.as_ref().is_none_or(|best| order(best).is_lt())
                 };
-                if let Some(new) = read(value, 0, work)?.to_numeral().filter(is_better) {
+                let new = match read(&value, 0, work)? {
+                    text @ Value::Text(_) => text.to_numeral().filter(is_better),
+                    other => is_better(other).then(|| other.clone()),
+                };
+                if let Some(new) = new {
                     return Ok((
                         new.memory_bytes(),
                         best.replace(new).map_or(0, |it| it.memory_bytes()),
@@ -171,11 +181,16 @@ impl Reducer {
                 }
             }
             Reducer::Distinct { values, .. } if *value != Value::Null => {
-                let new = Ordered(read(value, values.len(), work)?.clone());
+                let bytes = entry_bytes(values.len(), read(&value, values.len(), work)?);
+                let new = Ordered(value.into_owned());
+                // A text has one spelling.
+                if let Value::Text(_) = new.0 {
+                    return Ok((bytes * usize::from(values.insert(new)), 0));
+                }
                 let resized = match values.get(&new) {
-                    None => (entry_bytes(values.len(), value), 0),
-                    Some(old) if value.compare_spelling(&old.0).is_lt() => {
-                        (value.memory_bytes(), old.0.memory_bytes())
+                    None => (bytes, 0),
+                    Some(old) if new.0.compare_spelling(&old.0).is_lt() => {
+                        (new.0.memory_bytes(), old.0.memory_bytes())
                     }
                     Some(_) => return Ok((0, 0)),
                 };
@@ -183,7 +198,7 @@ impl Reducer {
                 return Ok(resized);
             }
             Reducer::Quantile { counts, total, .. } => {
-                let Some(new) = read(value, counts.len(), work)?.to_numeral() else {
+                let Some(new) = read(&value, counts.len(), work)?.to_numeral() else {
                     return Ok((0, 0));
                 };
                 *total = total.saturating_add(times);
@@ -206,6 +221,18 @@ impl Reducer {
             _ => {}
         }
         Ok((0, 0))
+    }
+
+    /// The cell whose values it may return as they are stored.
+    pub(super) fn kept_cell(&self) -> Option<usize> {
+        match self {
+            Reducer::Count(_) | Reducer::Sum { .. } | Reducer::Deviation(..) => None,
+            Reducer::Extreme(SortKey { cell, .. }, _)
+            | Reducer::Distinct { cell, .. }
+            | Reducer::Quantile { cell, .. }
+            | Reducer::First { cell, .. }
+            | Reducer::Sample { cell, .. } => Some(*cell),
+        }
     }
 
     /// Whether its rows can be reduced in parts, and in any order.
@@ -265,7 +292,7 @@ impl Reducer {
                 for _ in 0..state.read::<u32>("values").map_err(invalid_part)? {
                     let value: Value = state.read("value").map_err(invalid_part)?;
                     let times = state.read("rows").map_err(invalid_part)?;
-                    let (added, freed) = self.include(&value, times, work)?;
+                    let (added, freed) = self.include(Cow::Owned(value), times, work)?;
                     change += added.cast_signed() - freed.cast_signed();
                 }
                 Ok((change.max(0).unsigned_abs(), change.min(0).unsigned_abs()))

@@ -28,13 +28,26 @@ impl Row {
         self.get(cell).unwrap_or(&Value::Null)
     }
 
+    #[inline]
     pub(super) fn cell_mut(&mut self, cell: usize) -> &mut Option<Value> {
         if cell >= self.cells.len() {
-            self.cells.resize_with(cell + 1, || None);
+            self.widen(cell + 1);
         }
         &mut self.cells[cell]
     }
 
+    #[inline(never)]
+    fn widen(&mut self, width: usize) {
+        self.cells.resize_with(width, || None);
+    }
+
+    /// Drops its values, and keeps its memory.
+    pub(super) fn clear(&mut self) {
+        self.cells.clear();
+        self.rest.clear();
+    }
+
+    #[inline]
     pub(super) fn set(&mut self, cell: usize, value: Option<Value>) {
         *self.cell_mut(cell) = value;
     }
@@ -82,8 +95,13 @@ pub(super) fn invalid_part(_: DecodeError) -> Error {
     Error::Invalid("A shard has returned an invalid row".into())
 }
 
+/// The memory of a decoded property.
+pub(super) fn property_bytes(name: &[u8], value: &Value) -> usize {
+    ITEM_BYTES + name.len() + value.memory_bytes()
+}
+
 pub(super) fn fields_bytes(fields: &Fields) -> usize {
-    let each = (fields.iter()).map(|(name, value)| ITEM_BYTES + name.len() + value.memory_bytes());
+    let each = fields.iter().map(|it| property_bytes(&it.0, &it.1));
     size_of::<Fields>() + each.sum::<usize>()
 }
 
@@ -136,8 +154,12 @@ macro_rules! ordered {
 pub(super) use ordered;
 
 impl Ord for Ordered {
+    #[inline]
     fn cmp(&self, other: &Ordered) -> Ordering {
-        self.0.compare(&other.0)
+        match (&self.0, &other.0) {
+            (Value::Text(one), Value::Text(other)) => one.cmp(other),
+            (one, other) => one.compare(other),
+        }
     }
 }
 

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use super::plan::Target;
+use super::plan::{Target, take_named};
 use super::row::{ITEM_BYTES, Row, SortKey, ordered};
-use crate::index::{Cells, Packed};
+use crate::index::{Match, Packed};
 use crate::{Error, Work};
 
 /// The most rows of a shortlist. A `SORTBY` that wants more gets all rows.
@@ -29,10 +29,6 @@ struct Entry<'p> {
 }
 
 impl Entry<'_> {
-    fn compare(&self, key: &[u8], row: &Row) -> Ordering {
-        (self.row.compare(row, self.keys)).then_with(|| self.key[..].cmp(key))
-    }
-
     fn memory_bytes(&self) -> usize {
         size_of::<Entry<'_>>() + ITEM_BYTES + self.key.len() + self.row.memory_bytes()
     }
@@ -40,7 +36,7 @@ impl Entry<'_> {
 
 impl Ord for Entry<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.compare(&other.key, &other.row)
+        (self.row.compare(&other.row, self.keys)).then_with(|| self.key.cmp(&other.key))
     }
 }
 
@@ -58,13 +54,28 @@ impl<'p> Shortlist<'p> {
         }
     }
 
-    pub(super) fn add(&mut self, key: &[u8], row: &Row, work: &mut Work) -> Result<(), Error> {
+    /// Counts a row, and returns whether it must be [inserted](Shortlist::insert).
+    pub(super) fn admits(
+        &mut self,
+        found: Match<'_>,
+        row: &Row,
+        work: &mut Work,
+    ) -> Result<bool, Error> {
         self.added += 1;
-        work.spend(row.sort_steps(self.keys, 0) + key.len() as u64 / 256)?;
-        if self.heap.len() == self.count {
-            if (self.heap.peek()).is_none_or(|last| last.compare(key, row).is_lt()) {
-                return Ok(());
+        work.spend(row.sort_steps(self.keys, 0))?;
+        let Some(last) = self.heap.peek().filter(|_| self.heap.len() == self.count) else {
+            return Ok(self.count > 0);
+        };
+        match row.compare(&last.row, self.keys) {
+            Ordering::Equal => {
+                (work.spend(last.key.len() as u64 / 256)).map(|()| found.key() < &last.key[..])
             }
+            order => Ok(order.is_lt()),
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], row: &Row, work: &mut Work) -> Result<(), Error> {
+        if self.heap.len() == self.count {
             self.bytes -= self.heap.pop().map_or(0, |it| it.memory_bytes());
         }
         let entry = Entry {
@@ -88,11 +99,8 @@ impl<'p> Shortlist<'p> {
         let mut entries = self.heap.into_vec();
         entries.sort_unstable_by(|one, other| one.key.cmp(&other.key));
         for Entry { row, key, .. } in &mut entries {
-            let cells = (self.named.iter().zip(0..=u16::MAX))
-                .filter_map(|(target, at)| Some((at, row.cell_mut(target.cell()?).take()?)));
-            packed.push_row(key, &Cells::from_iter(cells));
+            packed.push_row(key, &take_named(self.named, row));
         }
-        packed.unpacked_bytes = self.bytes as u64;
         self.added - entries.len() as u64
     }
 }

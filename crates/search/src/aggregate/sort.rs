@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
+use std::mem;
 use std::ops::Range;
 
 use super::row::{Drained, Memory, Row, SortKey, ordered};
@@ -45,28 +46,33 @@ impl<'p> Sorter<'p> {
         }
     }
 
+    /// Takes the row if it can be among the wanted ones.
     pub(super) fn add(
         &mut self,
-        row: Row,
+        row: &mut Row,
         memory: &mut Memory,
         work: &mut Work,
     ) -> Result<(), Error> {
         self.added += 1;
+        work.spend(row.sort_steps(self.keys, self.heap.len()))?;
+        let is_full = self.heap.len() >= self.wanted.end;
+        if is_full
+            && (self.heap.peek()).is_none_or(|last| row.compare(&last.row, self.keys).is_ge())
+        {
+            return Ok(());
+        }
         let bytes = size_of::<Entry<'_>>() + row.memory_bytes();
         let entry = Entry {
             keys: self.keys,
-            row,
+            row: mem::take(row),
             arrival: self.added,
             bytes,
         };
-        work.spend(entry.row.sort_steps(self.keys, self.heap.len()))?;
-        if self.heap.len() < self.wanted.end {
+        if !is_full {
             self.heap.push(Box::new(entry));
-        } else if let Some(mut last) = self.heap.peek_mut().filter(|last| entry < ***last) {
+        } else if let Some(mut last) = self.heap.peek_mut() {
             memory.release(last.bytes);
-            **last = entry;
-        } else {
-            return Ok(());
+            *row = mem::replace(&mut **last, entry).row;
         }
         memory.hold(bytes)
     }

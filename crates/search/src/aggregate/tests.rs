@@ -3,6 +3,7 @@ use base::layout::{Layout, Plain};
 
 use super::pipeline::PAUSE_STEPS;
 use super::*;
+use crate::content::Fields;
 use crate::index::Hit;
 use crate::{Value, Work};
 
@@ -92,12 +93,12 @@ fn show(value: &Value) -> String {
 /// The total and the rows, or the error.
 fn result(schema: &str, documents: &[impl AsRef<str>], line: &str) -> String {
     match parse_for(schema, line).and_then(|it| run(&it, hits(&it, documents), 1 << 20)) {
-        Ok((rows, _)) => rows.rows.iter().fold(rows.total.to_string(), |text, row| {
-            let fields = row
-                .iter()
-                .map(|(name, value)| format!(" {}={}", name.escape_ascii(), show(value)));
-            text + " |" + &fields.collect::<String>()
-        }),
+        Ok((Rows { total, rows }, _)) => {
+            let rows = rows.decode(|name, it| format!(" {}={}", name.escape_ascii(), show(&it)));
+            rows.fold(total.to_string(), |text, row| {
+                text + " |" + &row.unwrap().concat()
+            })
+        }
         Err(error) => error.to_string(),
     }
 }
@@ -262,11 +263,8 @@ fn a_long_sort_is_stable_and_pauses() {
     let (rows, calls) = run(&aggregation, hits(&aggregation, &documents), usize::MAX).unwrap();
     let mut expected: Vec<_> = (0..numbers.len()).collect();
     expected.sort_by_key(|at| std::cmp::Reverse(numbers[*at]));
-    let found: Vec<_> = (rows
-        .rows
-        .iter()
-        .map(|row| row[0].1.to_number().unwrap() as usize))
-    .collect();
+    let found = rows.rows.decode(|_, it| it.to_number().unwrap() as usize);
+    let found = Vec::from_iter(found.map(|row| row.unwrap()[0]));
     assert_eq!(found, expected[100..3100]);
     assert!(calls.len() > 3 && calls.iter().all(|steps| *steps < PAUSE_STEPS + 200));
     assert_eq!(Plain::decode(&Plain::encode(&rows), "rows"), Ok(rows));

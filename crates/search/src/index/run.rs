@@ -7,8 +7,6 @@ use roaring::RoaringBitmap;
 
 use super::batch::Batch;
 use super::document::{self, Document};
-use super::matched::Match;
-use super::packed::Cells;
 use super::plan::{Plan, Target};
 use super::preload::Wanted;
 use super::rank::{Best, Rank, SortKey};
@@ -107,32 +105,15 @@ impl<'a> Run<'a> {
         Ok(total)
     }
 
-    /// See [`Index::visit_rows`](super::Index::visit_rows).
-    pub(super) fn visit_rows<E: From<Error>>(
+    /// The number of matches, and the wanted ones in the order of their keys.
+    pub(super) fn wanted_ids(
         &self,
         expired: &RoaringBitmap,
-        fields: &[FieldId],
         work: &mut Work,
-        mut visit: impl FnMut(&[u8], &mut Cells, &mut Work) -> Result<(), E>,
-    ) -> Result<u64, E> {
+    ) -> Result<(u64, Vec<DocumentId>), Error> {
         let (total, ranked) = self.ranked(expired, &[], &mut |_, _, _| Ok(None), work)?;
         work.spend(HIT_STEPS * ranked.len() as u64)?;
-        let wanted = Wanted {
-            fields,
-            has_key: true,
-        };
-        let mut cells = Cells::new();
-        for (_, document) in self.store.read_ahead(ranked.iter().map(|it| it.1), wanted) {
-            work.spend(document.key.len() as u64 / 16)?;
-            cells.clear();
-            for (field, at) in fields.iter().zip(0..=u16::MAX) {
-                if let Some(value) = self.sortable_value(document, *field, work)? {
-                    cells.push((at, value));
-                }
-            }
-            visit(&document.key, &mut cells, work)?;
-        }
-        Ok(total)
+        Ok((total, ranked.iter().map(|it| it.1).collect()))
     }
 
     /// The number of matches, and the wanted ones.
@@ -415,9 +396,9 @@ impl<'a> Run<'a> {
         id: FieldId,
         work: &mut Work,
     ) -> Result<Option<Value>, Error> {
-        let (store, mut value) = (self.store, None);
-        work.spend(CHECK_STEPS)?;
-        Match { store, document }.read(id, &mut value, work)?;
+        let mut value = None;
+        self.store.read_sortable(document, id, true, &mut value);
+        work.spend(CHECK_STEPS + value.as_ref().map_or(0, Value::memory_bytes) as u64 / 16)?;
         Ok(value)
     }
 

@@ -14,6 +14,7 @@ pub(crate) fn check_aggregation(input: &[u8]) -> bool {
     // The input is also that of a peer which sends rows.
     if let Ok(rows) = Plain::decode(input, "rows") {
         check_encoding(&rows);
+        rows.rows.decode(|_, value| value).for_each(drop);
     }
     let kind = if input.len().is_multiple_of(2) {
         "HASH"
