@@ -219,10 +219,36 @@ def test_a_key_that_is_changed_in_parts_is_indexed_like_its_copy(db, key_type):
 
     for _ in range(300):
         chosen = [it.replace("#", str(rng.randrange(4))) for it in rng.choices(lines, k=rng.choice([1, 1, 3]))]
-        # Only a large document has its numbers changed in place.
+        # Only a large document has its numbers and tags changed in place.
         calls = [shlex.split(it.replace("LONG", "x" * 5000)) for it in chosen]
         replies_to(db, [("MULTI",), *calls, ("EXEC",), ("DEL", "c"), ("COPY", "k", "c")])
         assert indexed("k") == indexed("c"), chosen
+
+
+@pytest.mark.parametrize("field", ["$.tags[*] AS t TAG", "$.tags AS t TAG SEPARATOR , INDEXEMPTY", "$.tags[*] AS t TAG CASESENSITIVE"])
+def test_a_long_array_that_is_changed_in_parts_is_indexed_like_its_copy(node, field):
+    rng = random.Random(83)
+    lines = """ARRAPPEND k $.tags #; ARRAPPEND k $.tags # #; ARRINSERT k $.tags @ #; ARRINSERT k $.tags 0 #; ARRPOP k $.tags
+        ARRPOP k $.tags 0; ARRPOP k $.tags @; DEL k $.tags[@]; SET k $.tags[@] #; SET k $.state #""".replace("\n", ";").split(";")
+
+    def value():
+        return rng.choice([None, True, "", "A", "a,b"]) if rng.random() < 0.1 else f"t{rng.randrange(40)}"
+
+    def indexed(name):
+        row = ("FT.AGGREGATE", name, "*", "GROUPBY", 2, "@t", "@s")
+        return replies_to(db, [("FT.TAGVALS", name, "t"), ("FT.TAGVALS", name, "s"), row])
+
+    def word(text):
+        return json.dumps(value()) if text == "#" else text.replace("@", str(rng.randrange(20)))
+
+    with node.connect() as db:
+        for name in "kc":
+            run(db, f"FT.CREATE {name} ON JSON PREFIX 1 {name} SCHEMA {field} SORTABLE $.state AS s TAG SORTABLE $.body AS b TEXT")
+        db.call("JSON.SET", "k", "$", json.dumps({"tags": [value() for _ in range(60)], "state": "a", "body": "x" * 5000}))
+        for _ in range(400):
+            calls = [[word(it) for it in f"JSON.{line.strip()}".split()] for line in rng.choices(lines, k=rng.choice([1, 1, 3]))]
+            replies_to(db, [("MULTI",), *calls, ("EXEC",), ("DEL", "c"), ("COPY", "k", "c")])
+            assert indexed("k") == indexed("c"), calls
 
 
 def test_a_large_document_is_found_or_refused(db):

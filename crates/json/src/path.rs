@@ -5,7 +5,7 @@ mod pattern;
 mod select;
 
 use self::select::Search;
-use crate::document::{Name, Node, Step, View};
+use crate::document::{Kind, Name, Node, Step, View};
 use crate::limits::{Error, Work};
 
 /// The steps from the root to a value.
@@ -78,6 +78,10 @@ impl Filter {
     }
 }
 
+fn is_definite(segments: &[Segment]) -> bool {
+    (segments.iter()).all(|it| matches!(it, Segment::Member(_) | Segment::Element(_)))
+}
+
 impl Path {
     /// Parses a path of either syntax.
     #[inline]
@@ -102,9 +106,7 @@ impl Path {
 
     /// Whether it names one location, by single names and indexes.
     pub fn is_definite(&self) -> bool {
-        self.0
-            .iter()
-            .all(|it| matches!(it, Segment::Member(_) | Segment::Element(_)))
+        is_definite(&self.0)
     }
 
     /// The path of the parent and the name, if it ends with a single name.
@@ -135,6 +137,38 @@ impl Path {
             }
         }
         true
+    }
+
+    /// Whether it is the path of the value at a location, or of all its children.
+    pub fn names_or_spreads(&self, location: &[Step]) -> bool {
+        let own = self.spread().unwrap_or(&self.0);
+        own.len() == location.len()
+            && own.iter().zip(location).all(|pair| match pair {
+                (Segment::Member(name), Step::Member(other)) => name == other,
+                (Segment::Element(index), Step::Element(at)) => *index == *at as i64,
+                _ => false,
+            })
+    }
+
+    /// The segments before a final wildcard.
+    fn spread(&self) -> Option<&[Segment]> {
+        match &self.0[..] {
+            [own @ .., Segment::Wildcard] => Some(own),
+            _ => None,
+        }
+    }
+
+    /// The array whose elements it matches, if it is a definite path followed by a wildcard.
+    pub fn spread_array<'a>(
+        &self,
+        root: View<'a>,
+        work: &mut Work,
+    ) -> Result<Option<View<'a>>, Error> {
+        let Some(own) = self.spread().filter(|own| is_definite(own)) else {
+            return Ok(None);
+        };
+        let (_, mut values) = Search::run(own, root, false, work)?;
+        Ok(values.pop().filter(|it| it.kind() == Kind::Array))
     }
 
     /// The most steps that paths with that many segments together take in a document of `text_bytes`, if they took `steps` before

@@ -277,7 +277,7 @@ impl Indexes {
             let free_bytes = self.free_bytes(keyspace).max(FREE_BYTES_MIN);
             let put = |index: &mut Maintained| {
                 let expires_at = entry.and_then(|it| it.expires_at());
-                let amend = |touched| index.amend(keyspace, key, touched, expires_at);
+                let amend = |touched| index.amend(keyspace, key, touched, expires_at, is_full);
                 if let Some(steps) = touched.filter(|_| !is_late).and_then(amend) {
                     is_indexed = true;
                     return Ok(steps);

@@ -6,7 +6,7 @@
 //! indexes, processes the keys that `follow` postponed, and hands out tasks that insert new vectors into their graphs.
 //!
 //! A write can name the parts of the value that it has [touched](Touched). An index that reads none of them keeps its document. If it
-//! reads only single numbers there, it changes them in place in a large document.
+//! reads only single numbers and tags there, it changes them in place in a large document.
 //!
 //! An index is [current](Indexes::is_current) while no key is postponed. Only then may it be searched.
 //!

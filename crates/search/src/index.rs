@@ -6,9 +6,10 @@
 //! 2. Each shard [searches](Index::search) and returns its [sequence](Index::sequence). The parts are [merged](Selection::merge).
 //! 3. If no shard's part [may differ](Index::may_differ) since then, the result was true at one moment.
 //!
-//! For the last step, the latest changes are remembered with the documents or the numbers that they replaced.
+//! For the last step, the latest changes are remembered with the documents that they replaced, or the patches that undo them.
 //! A query is checked against both documents of each change. Postings and statistics have only the live documents, which may have expired.
 
+mod amend;
 mod batch;
 mod column_cache;
 mod document;
@@ -44,6 +45,7 @@ use vectors::Vectors;
 pub use vectors::{LinkTask, SavedGraph};
 
 use self::column_cache::ColumnCache;
+use self::document::Patch;
 use self::lexicon::Dictionary;
 use self::lifetimes::Lifetimes;
 pub use self::matched::{Match, Scan};
@@ -57,7 +59,7 @@ use self::store::{Change, SEEK_STEPS, Store};
 use crate::content::{Fields, Projection};
 use crate::query::{Query, Scorer};
 use crate::schema::{FieldId, Schema};
-use crate::source::{Extracted, Values};
+use crate::source::{Amendment, Extracted};
 use crate::value::INTEGERS_MAX;
 use crate::{Error, Value, Work};
 
@@ -254,8 +256,8 @@ pub type ReadText<'r> = dyn FnMut(&[u8], FieldId, &mut Work) -> Result<Option<Ve
 /// A change that a search may have to be checked against.
 struct Remembered {
     change: Change,
-    /// The numbers that it has replaced in place.
-    old_numbers: Box<[(FieldId, u64)]>,
+    /// Undoes what it has changed in place.
+    undo: Box<[Patch]>,
     /// The last moment of the old and of the new document, in milliseconds.
     last_millis: [u64; 2],
     /// The memory that it keeps.
@@ -271,7 +273,7 @@ impl Remembered {
                 old: self.change.old.filter(|_| has_old),
                 new: self.change.new.filter(|_| has_new),
             },
-            amended: (self.change.old.zip(Some(&*self.old_numbers))).filter(|it| !it.1.is_empty()),
+            amended: (self.change.old.zip(Some(&*self.undo))).filter(|it| !it.1.is_empty()),
         }
     }
 }
@@ -335,26 +337,31 @@ impl Index {
         )
     }
 
-    /// As [`Index::put_until`] with the document that the key has already, and new values for these `NUMERIC` fields. Its time does not
-    /// depend on the other fields. Returns `None` and changes nothing if the key has no document, or if that must be built again.
+    /// As [`Index::put_until`] with the document that the key has already, and these changes of `NUMERIC` and `TAG` fields. Its time hardly
+    /// depends on the other values. Returns `None` and changes nothing if the key has no document, or if that must be built again.
     pub fn amend(
         &mut self,
         key: &[u8],
-        numbers: &[(FieldId, Values)],
+        fields: &[(FieldId, Amendment)],
         expires_at: Option<Timestamp>,
     ) -> Option<u64> {
-        let id = *self.store.keys.get(key)?;
-        let old_numbers = self.store.replace_numbers(id, numbers)?;
+        let (id, mut steps) = (*self.store.keys.get(key)?, SEEK_STEPS);
+        let undo = self.store.amend(id, fields, &mut steps)?;
         let (old, new) = (Some(id), Some(id));
-        let steps = SEEK_STEPS * (1 + 2 * numbers.len() as u64);
-        Some(steps + self.remember(Change { old, new }, old_numbers, expires_at))
+        Some(steps + self.remember(Change { old, new }, undo, expires_at))
+    }
+
+    /// Whether this field of a key's document can take an [`Amendment::Spliced`]. A field of many tags can after an amendment with all
+    /// its values, until the next put.
+    pub fn follows_splices(&self, key: &[u8], field: FieldId) -> bool {
+        (self.store.keys.get(key)).is_some_and(|id| self.store.repeats.contains_key(&(*id, field)))
     }
 
     /// Records a change, and when its new document expires. Returns the steps taken.
     fn remember(
         &mut self,
         change: Change,
-        old_numbers: Box<[(FieldId, u64)]>,
+        undo: Box<[Patch]>,
         expires_at: Option<Timestamp>,
     ) -> u64 {
         let mut steps = 0;
@@ -362,7 +369,7 @@ impl Index {
             steps += self.forget_oldest();
         }
         self.sequence += 1;
-        let retired_bytes = self.store.retired_bytes(change);
+        let retired_bytes = self.store.retired_bytes(change) + self.store.hold(&undo);
         let expiries = [
             change.old.and_then(|id| self.lifetimes.remove(id)),
             expires_at,
@@ -372,7 +379,7 @@ impl Index {
         }
         self.changes.push_back(Remembered {
             change,
-            old_numbers,
+            undo,
             last_millis: expiries.map(|it| it.map_or(u64::MAX, |at| at.millis().saturating_sub(1))),
             retired_bytes,
         });
@@ -392,7 +399,7 @@ impl Index {
     fn forget_oldest(&mut self) -> u64 {
         self.changes.pop_front().map_or(0, |oldest| {
             self.retired_bytes -= oldest.retired_bytes;
-            self.store.purge(oldest.change)
+            self.store.release(&oldest.undo) + self.store.purge(oldest.change)
         })
     }
 

@@ -222,6 +222,13 @@ impl VectorField {
     }
 }
 
+impl Field {
+    /// Whether a `TAG` field can be searched for this tag.
+    pub(crate) fn indexes_tag(&self, tag: &[u8]) -> bool {
+        self.is_indexed && (self.indexes_empty || !tag.is_empty())
+    }
+}
+
 impl Schema {
     /// Reads the arguments of `FT.CREATE` after the name of the index. Those of `FT.ALTER` after `SCHEMA ADD` can be appended to them.
     ///

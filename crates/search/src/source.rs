@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use json::{Kind, View};
 use vectors::Element;
 
-pub use self::touched::Touched;
+pub use self::touched::{Amendment, Touched};
 use crate::Value;
 use crate::expression::Expression;
 use crate::schema::{Field, FieldId, FieldKind, Identifier, KeyType, Schema, VectorField, shown};
@@ -106,6 +106,10 @@ impl Found<'_> {
     }
 }
 
+fn has_separator(kind: &FieldKind) -> bool {
+    matches!(kind, FieldKind::Tag { separator, .. } if separator.is_some())
+}
+
 /// The number of values that a match stands for.
 fn elements(view: View<'_>) -> usize {
     match view.kind() {
@@ -132,8 +136,13 @@ pub fn size_bytes(schema: &Schema, key: &[u8], source: Source<'_>) -> (usize, u6
     for (identifier, kind) in fields.chain(schema.payload_field.iter().map(|it| (it, &PAYLOAD))) {
         // A schema may name one large value a thousand times.
         if bytes <= 64 * DOCUMENT_BYTES_MAX {
-            let own = reader.find(identifier).map_or(0, |it| it.size_bytes(kind));
-            let is_scanned = matches!(kind, FieldKind::Tag { .. });
+            let measured = reader.long_array_bytes(identifier, kind);
+            let own = measured
+                .unwrap_or_else(|| reader.find(identifier).map_or(0, |it| it.size_bytes(kind)));
+            let is_scanned = match source {
+                Source::Hash(_) => matches!(kind, FieldKind::Tag { .. }),
+                Source::Json(_) => has_separator(kind),
+            };
             (bytes, steps) = (bytes + own, steps + 8 + usize::from(is_scanned) * own / 16);
         }
     }
@@ -327,6 +336,20 @@ impl<'s> Reader<'s> {
         }
         let holds = filter.holds(&|at| &values[at]);
         holds.map_err(|_| "the FILTER needs too much work for this document".to_owned())
+    }
+
+    /// The [size](Found::size_bytes) of a field that has all elements of a long array, without visiting them. It is too low only if an
+    /// element is an array itself, for which the document fails anyway.
+    fn long_array_bytes(&mut self, identifier: &Identifier, kind: &FieldKind) -> Option<usize> {
+        const ELEMENTS_MIN: usize = 256;
+        let (Source::Json(root), Some(path)) = (self.source, &identifier.path) else {
+            return None;
+        };
+        (!has_separator(kind) && !matches!(kind, FieldKind::Vector(_))).then_some(())?;
+        let array = path.spread_array(root, &mut self.work).ok()??;
+        let count = array.len();
+        // The brackets and the commas do not count.
+        (count >= ELEMENTS_MIN).then(|| array.size().text_bytes - (count + 1) + VALUE_BYTES * count)
     }
 
     fn find(&mut self, identifier: &Identifier) -> Result<Found<'s>, String> {

@@ -2,7 +2,7 @@
 //! [`Batch`], and made in place together. If the batch cannot take them, the changes are made on a clone of the document, the *draft*,
 //! which replaces the document if all of them succeed. A batch and a draft are charged the same.
 
-use std::cell::LazyCell;
+use std::cell::{Cell, LazyCell};
 use std::cmp::Ordering;
 use std::ops::Range;
 
@@ -75,6 +75,22 @@ impl Change<'_> {
             _ => None,
         };
         touched.add_value(location, member);
+    }
+
+    /// The elements that it removes from an array and inserts, if a search index can follow that. Call it before the change is made.
+    fn touched_elements(&self, root: &Node, location: &[Step]) -> Option<Touched> {
+        let (location, range, new) = match (self, location) {
+            (Change::Splice(range, new), _) => (location, range.clone(), *new),
+            (Change::Remove(Step::Element(at)), _) => (location, *at..at + 1, &[][..]),
+            (Change::Replace(new), [array @ .., Step::Element(at)])
+                if new.view().kind() == Kind::String =>
+            {
+                (array, *at..at + 1, std::slice::from_ref(new))
+            }
+            _ => return None,
+        };
+        let (array, mut touched) = (root.view().at(location)?, Touched::default());
+        (touched.add_splice((location, array), range, new)).then_some(touched)
     }
 
     /// An array of only floats is stored packed, at one precision. If this change adds a value that the precision cannot hold, the whole
@@ -277,9 +293,19 @@ impl<'v> Plan<'v> {
 
     /// Makes the change, or creates the document.
     pub(super) fn store(self, keyspace: &mut Keyspace, key: &[u8], context: WriteContext) {
-        let apply = |document: &mut Document| self.change.apply(&mut document.root, &self.location);
+        let (is_indexed, elements) = (
+            admission::is_covered(keyspace, context.db, key),
+            Cell::new(None),
+        );
+        let apply = |document: &mut Document| {
+            if is_indexed {
+                elements.set(self.change.touched_elements(&document.root, &self.location));
+            }
+            self.change.apply(&mut document.root, &self.location);
+        };
+        let touched = || elements.take().unwrap_or_else(|| self.touched());
         if !matches!(self.change, Change::Keep)
-            && let Ok(None) = keyspace.change_parts(context.db, key, || self.touched(), apply)
+            && let Ok(None) = keyspace.change_parts(context.db, key, touched, apply)
             && let Change::Replace(root) = self.change
         {
             keyspace.put_value(context.db, key, None, Document::boxed(root));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use search::index::Index;
 use search::schema::Schema;
-use search::source::{self, Extracted, Touched, Usage};
+use search::source::{self, Amendment, Extracted, Touched, Usage, Values};
 
 use super::reading;
 use crate::keyspace::Keyspace;
@@ -131,25 +131,32 @@ impl Maintained {
     }
 
     /// Updates the document of a changed key without reading its untouched fields. Returns the steps taken, or `None` if the key must
-    /// be extracted again.
+    /// be extracted again. While memory `is_full`, only numbers are changed, which need none.
     pub(super) fn amend(
         &mut self,
         keyspace: &Keyspace,
         key: &Arc<[u8]>,
         touched: &Touched,
         expires_at: Option<base::Timestamp>,
+        is_full: bool,
     ) -> Option<u64> {
         let (schema, large) = (&self.schema, self.large.get_mut(key));
-        // A small document has no record of its usage, which new numbers would change.
+        // A small document has no record of its usage, which new values would change.
         if self.deferred.contains(key) || large.is_none() && touched.affects(schema) {
             return None;
         }
         let before = large.as_deref().copied().unwrap_or(SMALL);
         let read = reading::read(keyspace, schema, key, &|it| {
-            touched.read_numbers(schema, it, before)
+            touched.amendments(schema, (it, before), |it| {
+                self.index.follows_splices(key, it)
+            })
         });
-        let (numbers, usage) = read.ok()???;
-        let steps = self.index.amend(key, &numbers, expires_at)?;
+        let (fields, usage) = read.ok()???;
+        let is_number = |it: &Amendment| matches!(it, Amendment::Values(Values::Numbers(..)));
+        if is_full && !fields.iter().all(|it| is_number(&it.1)) {
+            return None;
+        }
+        let steps = self.index.amend(key, &fields, expires_at)?;
         if let Some(large) = large {
             *large = usage;
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use base::{Db, Feature};
 use search::source;
-use search::source::{DOCUMENT_BYTES_MAX, Source, Touched, Usage};
+use search::source::{DOCUMENT_BYTES_MAX, Source, Touched};
 
 use crate::index_set::DB;
 use crate::keyspace::Keyspace;
@@ -124,7 +124,7 @@ pub fn check<'s>(
         }
         // A write that changes only numbers, and does not lengthen them, cannot make the key larger.
         let mut numbers_bytes = |source| {
-            let (_, usage) = touched.read_numbers(schema, source, Usage::default())?;
+            let usage = touched.numbers_usage(schema, source)?;
             steps += touched.steps(schema) + usage.steps as u64;
             Some(usage.bytes)
         };

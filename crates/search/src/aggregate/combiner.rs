@@ -219,7 +219,7 @@ mod tests {
     use crate::index::{Hit, Index, Order, Selection};
     use crate::schema::Schema;
     use crate::source::tests::{Pairs, schema};
-    use crate::source::{Source, extract};
+    use crate::source::{Amendment, Source, extract};
 
     type Documents = std::collections::BTreeMap<Vec<u8>, Vec<(&'static str, Vec<u8>)>>;
 
@@ -398,7 +398,10 @@ mod tests {
             new.retain(|it| at % 8 == 0 && it.0 != "n");
             new.extend((fields.iter().filter(|it| at % 8 > 0 || it.0 == "n")).cloned());
             let extracted = with_source(&new, |it| extract(&shards.schema, key, it).unwrap());
-            let number = [(1, extracted.as_ref().unwrap().fields[1].clone())];
+            let number = [(
+                1,
+                Amendment::Values(extracted.as_ref().unwrap().fields[1].clone()),
+            )];
             if at % 8 > 0 || index.amend(key, &number, None).is_none() {
                 index.put(key, extracted);
             }

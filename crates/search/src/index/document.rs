@@ -27,7 +27,7 @@ const TERM_BYTES: usize = 160;
 const HEAD_BYTES: usize = 4;
 const HEADS_OFFSET_MAX: usize = 64;
 
-/// A document, of which only [single numbers](Document::replace_number) can change. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
+/// A document, of which only [single numbers and tags](Patch) can change. Its cells begin with the start of the first field's cells and the end of each field's. Those are:
 ///
 /// - `TAG`: two for the sort key, the number of tags, and their terms in ascending order. The sort key is a range of `sort_texts`,
 ///   or a term and [`NONE`], or [`NONE`] twice.
@@ -47,6 +47,26 @@ pub(super) struct Document {
     /// They end with the payload.
     sort_texts: Box<[u8]>,
     payload_bytes: u32,
+}
+
+/// A change of a [`Document`] in place. Its field must not be missing.
+#[derive(Clone, Copy)]
+pub(super) enum Patch {
+    /// Replaces the first number.
+    Number(FieldId, u64),
+    /// Adds a tag that the field lacks.
+    AddTag(FieldId, TermId),
+    /// Removes a tag that it has.
+    RemoveTag(FieldId, TermId),
+    /// Replaces the two cells of the sort key.
+    SortKey(FieldId, [u32; 2]),
+}
+
+impl Patch {
+    /// Makes a tag the sort key.
+    pub(super) fn sort_tag(field: FieldId, term: TermId) -> Patch {
+        Patch::SortKey(field, [term, NONE])
+    }
 }
 
 impl Document {
@@ -115,10 +135,47 @@ impl Document {
 
     /// Replaces the first number of a `NUMERIC` field, which must have one. Both are [`ordered`].
     pub(super) fn replace_number(&mut self, field: FieldId, number: u64) -> u64 {
-        let start = (self.cells[usize::from(field)] & !MISSING) as usize;
-        let cells = self.cells[start..].first_chunk_mut();
-        let [high, low] = std::mem::replace(cells.expect("it has a number"), split(number));
+        let [high, low] = self.replace_first(field, split(number));
         join(high, low)
+    }
+
+    fn start(&self, field: FieldId) -> usize {
+        (self.cells[usize::from(field)] & !MISSING) as usize
+    }
+
+    fn replace_first(&mut self, field: FieldId, new: [u32; 2]) -> [u32; 2] {
+        let start = self.start(field);
+        let cells = self.cells[start..].first_chunk_mut();
+        std::mem::replace(cells.expect("the field has a value"), new)
+    }
+
+    /// Returns the patch that undoes it.
+    pub(super) fn apply(&mut self, patch: Patch) -> Patch {
+        let (field, term, difference, undo) = match patch {
+            Patch::Number(field, new) => {
+                return Patch::Number(field, self.replace_number(field, new));
+            }
+            Patch::SortKey(field, new) => {
+                return Patch::SortKey(field, self.replace_first(field, new));
+            }
+            Patch::AddTag(field, term) => (field, term, 1, Patch::RemoveTag(field, term)),
+            Patch::RemoveTag(field, term) => (field, term, -1, Patch::AddTag(field, term)),
+        };
+        let first = self.start(field) + HEADER;
+        let at = first + self.terms(field).terms.partition_point(|it| *it < term);
+        let mut cells = std::mem::take(&mut self.cells).into_vec();
+        if difference > 0 {
+            cells.reserve_exact(1);
+            cells.insert(at, term);
+        } else {
+            assert_eq!(cells.remove(at), term);
+        }
+        let ends = usize::from(field) + 1..cells[0] as usize;
+        for cell in ends.chain([first - 1]) {
+            cells[cell] = cells[cell].strict_add_signed(difference);
+        }
+        self.cells = cells.into();
+        undo
     }
 
     /// Of a `NUMERIC` field, the text of [`Values::Numbers`].
@@ -401,7 +458,7 @@ impl Draft {
                 Draft::Text(tokens, first.map(|first| sort_text(field, first)))
             }
             (FieldKind::Tag { .. }, Values::Tags(mut tags, first)) => {
-                tags.retain(|tag| field.is_indexed && (field.indexes_empty || !tag.is_empty()));
+                tags.retain(|tag| field.indexes_tag(tag));
                 tags.sort_unstable();
                 tags.dedup();
                 Draft::Tags(tags, sort_text(field, &first))

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use roaring::RoaringBitmap;
 
 use super::batch::Batch;
-use super::document::{self, Document};
+use super::document::{self, Document, Patch};
 use super::plan::{Plan, Target};
 use super::preload::Wanted;
 use super::rank::{Best, Rank, SortKey};
@@ -39,8 +39,8 @@ enum Standing {
 /// A remembered change, as a search at some time sees it.
 pub(super) struct Past<'c> {
     pub(super) change: Change,
-    /// The document whose numbers it has replaced in place, with the former ones.
-    pub(super) amended: Option<(DocumentId, &'c [(FieldId, u64)])>,
+    /// The document that it has changed in place, with the patches that undo that.
+    pub(super) amended: Option<(DocumentId, &'c [Patch])>,
 }
 
 pub(super) struct Run<'a> {
@@ -417,7 +417,7 @@ impl<'a> Run<'a> {
         let mut keys: Option<Vec<&[u8]>> = keys.map(|keys| keys.iter().map(|it| &it[..]).collect());
         keys.iter_mut().for_each(|keys| keys.sort_unstable());
         let yielding = self.yielding();
-        // Copies of the amended documents, with the numbers that they had at the current change.
+        // Copies of the amended documents, as they were at the current change.
         let (mut earlier, mut copied_bytes) = (BTreeMap::new(), 0);
         let standing =
             |id: Option<DocumentId>, earlier: &BTreeMap<_, Document>, work: &mut Work| {
@@ -436,7 +436,7 @@ impl<'a> Run<'a> {
             let after = differs
                 .then(|| standing(change.new, &earlier, work))
                 .transpose()?;
-            if let Some((id, numbers)) = amended {
+            if let Some((id, undo)) = amended {
                 let document = &self.store.documents[id];
                 if !earlier.contains_key(&id) {
                     copied_bytes += document.memory_bytes();
@@ -446,8 +446,9 @@ impl<'a> Run<'a> {
                     work.spend(document.memory_bytes() as u64 / 64)?;
                 }
                 let copy = earlier.entry(id).or_insert_with(|| document.clone());
-                for (field, number) in numbers {
-                    copy.replace_number(*field, *number);
+                work.spend(undo.len() as u64 * (1 + copy.memory_bytes() as u64 / 1024))?;
+                for patch in undo {
+                    copy.apply(*patch);
                 }
             }
             let before = standing(change.old, &earlier, work)?;

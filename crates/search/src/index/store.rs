@@ -10,10 +10,11 @@ use base::Rng;
 use roaring::RoaringBitmap;
 use vectors::{Element, VectorId, Vectors};
 
+use super::amend::Repeats;
 use super::document::{self, Document, Draft, Drafts};
 use super::lexicon::{Lexicon, Term};
 use super::slab::Slab;
-use super::{Counts, DocumentId, geo, ordered, tree_bytes};
+use super::{Counts, DocumentId, geo, tree_bytes};
 use crate::schema::{Field, FieldId, FieldKind, Schema};
 use crate::source::{Extracted, Values};
 
@@ -21,9 +22,6 @@ use crate::source::{Extracted, Values};
 pub(super) const SEEK_STEPS: u64 = 30;
 /// The most memory that the tokens of a byte of text take before they are interned.
 const DRAFT_BYTES: usize = 6;
-
-/// The most numbers that one change replaces in place.
-const REPLACED_MAX: usize = 8;
 
 /// One field of all live documents.
 #[derive(Default)]
@@ -47,11 +45,13 @@ pub(super) struct Store {
     pub(super) columns: Vec<Column>,
     /// The live documents whose score is not the schema's default.
     pub(super) own_scores: u64,
-    document_bytes: usize,
+    /// Of some `TAG` fields that were [amended](Store::amend).
+    pub(super) repeats: BTreeMap<(DocumentId, FieldId), Repeats>,
+    pub(super) document_bytes: usize,
 }
 
 /// The document of a key before and after a put. They are the same one if no indexed value has changed, or if
-/// [numbers were replaced](Store::replace_numbers) in it.
+/// it was [amended](Store::amend).
 #[derive(Clone, Copy)]
 pub(super) struct Change {
     pub(super) old: Option<DocumentId>,
@@ -86,6 +86,7 @@ impl Store {
             lexicon: Lexicon::new(schema.fields.len()),
             columns: schema.fields.iter().map(column).collect(),
             own_scores: 0,
+            repeats: BTreeMap::new(),
             document_bytes: 0,
             schema,
         }
@@ -109,6 +110,9 @@ impl Store {
     ) -> Result<Change, usize> {
         *steps += 2 * SEEK_STEPS;
         let old = self.keys.get(key).copied();
+        if let Some(old) = old {
+            self.forget_repeats(old);
+        }
         let new = new.map(|extracted| {
             let texts = extracted.fields.iter().flat_map(|it| match it {
                 Values::Texts(texts) => &texts[..],
@@ -153,33 +157,6 @@ impl Store {
             };
         }
         Ok(Change { old, new })
-    }
-
-    /// Changes the numbers of a live document in place, and returns the former ones. Returns `None` and changes nothing unless these
-    /// fields have a single number before and after, with the same text if any.
-    pub(super) fn replace_numbers(
-        &mut self,
-        id: DocumentId,
-        fields: &[(FieldId, Values)],
-    ) -> Option<Box<[(FieldId, u64)]>> {
-        (fields.len() <= REPLACED_MAX).then_some(())?;
-        let document = &mut self.documents[id];
-        let single = |(field, values): &(FieldId, Values)| match values {
-            Values::Numbers(numbers, text) if numbers.len() == 1 => {
-                let fits = document.numbers(*field).len() == 1 && document.numeral(*field) == text;
-                fits.then(|| (*field, ordered(numbers[0])))
-            }
-            _ => None,
-        };
-        let mut numbers: Box<[_]> = fields.iter().map(single).collect::<Option<_>>()?;
-        for (field, number) in &mut numbers {
-            let (new, old) = (*number, document.replace_number(*field, *number));
-            let column = &mut self.columns[usize::from(*field)].ordered;
-            column.remove(&(old, id));
-            column.insert((new, id));
-            *number = old;
-        }
-        Some(numbers)
     }
 
     fn is_same(&self, drafts: &Drafts, old: DocumentId) -> bool {

@@ -467,7 +467,11 @@ fn amending_a_number_is_like_putting_the_document() {
             }
             let document = record(tags[at], rng.below(50) as _);
             let number = document.as_ref().unwrap().fields[usize::from(NUMBER)].clone();
-            if !changes_tag && amended.amend(&key(at), &[(NUMBER, number)], None).is_some() {
+            if !changes_tag
+                && amended
+                    .amend(&key(at), &[(NUMBER, Amendment::Values(number))], None)
+                    .is_some()
+            {
                 amendments += 1;
             } else {
                 amended.put(&key(at), document.clone());
@@ -485,6 +489,84 @@ fn amending_a_number_is_like_putting_the_document() {
         }
     }
     assert!(amendments > 1000);
+}
+
+/// A document of many tags, and the amendment that leads to it from `old`.
+fn retagged(old: &[Vec<u8>], new: &[Vec<u8>], is_spliced: bool) -> (Extracted, Amendment) {
+    let (values, mut differences) = (Values::Tags(new.to_vec(), new[0].clone()), BTreeMap::new());
+    for (tags, sign) in [(old, -1), (new, 1)] {
+        (tags.iter()).for_each(|it| *differences.entry(it.clone()).or_insert(0) += sign);
+    }
+    differences.retain(|_, it| *it != 0);
+    let first = new[0].clone();
+    let amendment = match is_spliced {
+        true => Amendment::Spliced { differences, first },
+        false => Amendment::Values(values.clone()),
+    };
+    let number = Values::Numbers(vec![1.0], Vec::new());
+    (document_of([(TAG, values), (NUMBER, number)]), amendment)
+}
+
+#[test]
+fn amending_tags_is_like_putting_the_document() {
+    let rng = &mut Rng::new(83);
+    let (queries, mut splices) = (["k0", "k1"].map(|it| query_of(tag(it))), 0);
+    let selections = [
+        first(0, Order::Any, &queries[0]),
+        first(1, Order::Field(TAG, false), &queries[1]),
+        first(1, Order::Field(NUMBER, false), &queries[1]),
+    ];
+    let (mut amended, mut replaced) = (index(FLAT), index(FLAT));
+    let mut arrays = [(); 3].map(|()| Vec::from_iter((0..20).map(|_| key(rng.index(30)))));
+    for round in 0..500 {
+        let since = amended.sequence();
+        let before = selections.map(|it| Outcome::of(&amended, it));
+        for _ in 0..3 {
+            let at = rng.index(arrays.len());
+            let (old, tags) = (arrays[at].clone(), &mut arrays[at]);
+            tags.remove(rng.index(tags.len()));
+            tags.insert(rng.index(tags.len()), key(rng.index(30)));
+            let is_spliced = amended.follows_splices(&key(at), TAG);
+            let (document, amendment) = retagged(&old, tags, is_spliced);
+            if rng.per_mille(950) && amended.amend(&key(at), &[(TAG, amendment)], None).is_some() {
+                splices += usize::from(is_spliced);
+            } else {
+                amended.put(&key(at), Some(document.clone()));
+            }
+            replaced.put(&key(at), Some(document));
+            for (before, selection) in before.iter().zip(selections) {
+                let [one, other] = [&amended, &replaced].map(|it| {
+                    (
+                        (Outcome::of(it, selection).found, it.counts().records),
+                        it.tags(TAG, base::Timestamp::ZERO, &mut unlimited()),
+                        before.may_differ(it, since, selection),
+                    )
+                });
+                assert_eq!(one, other);
+            }
+        }
+        if round % 7 == 0 {
+            amended.forget_before(u64::MAX);
+        }
+    }
+    assert!(splices > 1200);
+    (0..arrays.len()).for_each(|at| _ = amended.put(&key(at), None));
+    amended.forget_before(u64::MAX);
+    let tags = amended.store.lexicon.scan(Dictionary::Tags(TAG), &[]);
+    assert_eq!((tags.count(), amended.store.document_bytes), (0, 0));
+}
+
+#[test]
+fn a_splice_costs_about_the_same_beside_a_hundred_times_the_tags() {
+    let steps = [100, 10_000].map(|count| {
+        let (mut index, tags) = (index(FLAT), Vec::from_iter((0..=count).map(key)));
+        let (document, whole) = retagged(&[], &tags[..count], false);
+        index.put(b"k", Some(document));
+        index.amend(b"k", &[(TAG, whole)], None).unwrap();
+        let (_, splice) = retagged(&tags[..count], &tags, true);
+        index.amend(b"k", &[(TAG, splice)], None).unwrap()
+    });
+    assert!(steps[1] < 2 * steps[0], "{steps:?}");
 }
 
 #[test]

@@ -45,6 +45,20 @@ fn cases(table: &str) -> impl Iterator<Item = [&str; 3]> {
 }
 
 #[test]
+fn a_long_array_has_the_size_of_its_elements_without_the_steps() {
+    let schema = schema("ON JSON SCHEMA $.a[*] AS a TAG");
+    let steps = [1000, 10_000].map(|count| {
+        let tags = Vec::from_iter((0..count).map(|at| format!(r#""é\n{at}""#)));
+        let root = document(&format!(r#"{{"a":[{},null]}}"#, tags.join(",")));
+        let source = Source::Json(root.view());
+        let (bytes, steps) = size_bytes(&schema, b"k", source);
+        assert_eq!(bytes, extract_metered(&schema, b"k", source).1.bytes);
+        steps
+    });
+    assert_eq!(steps[0], steps[1]);
+}
+
+#[test]
 fn the_fields_of_a_hash_are_parsed() {
     let table = r#"
 TEXT | A, b | ["A, b"]
