@@ -14,6 +14,8 @@ use super::view::View;
 /// After a change of settings alone, the map is not stored or broadcast again for one millisecond per this many bytes of settings. So a
 /// series of changes causes a bounded rate of writes, however large the settings are.
 const SETTINGS_BYTES_PER_MILLISECOND: usize = 1024;
+/// That pause is never shorter, because a store takes two syncs however small the map is.
+const SETTINGS_PAUSE_MIN: Duration = Duration::from_millis(20);
 
 /// Limits how often this node stores and sends the map.
 #[derive(Debug, Default)]
@@ -50,7 +52,10 @@ impl Spread {
         let pause = Duration::from_millis(
             (map.settings.source.size_bytes() / SETTINGS_BYTES_PER_MILLISECOND) as u64,
         );
-        if self.new_settings.take(view.now(), pause) {
+        if self
+            .new_settings
+            .take(view.now(), pause.max(SETTINGS_PAUSE_MIN))
+        {
             out.push(Action::KeepMap(map.clone()));
             if view.leads_meta() {
                 self.broadcast.request();
