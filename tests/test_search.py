@@ -2,6 +2,7 @@
 
 import itertools
 import random
+import re
 import struct
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -283,6 +284,23 @@ def test_definitions_and_aliases(make_cluster):
         assert list(pipelined(one, [("SET", "a", 1), ("FLUSHALL",), ("GET", "a")])) == ["OK", "OK", None]
         assert reader.call("FT._LIST") == []
         assert error(reader, "FT.SEARCH", "i", "*") == "Unknown index name"
+
+
+@pytest.mark.parametrize("shards", [1, 3])
+def test_pipelined_writes_have_the_effect_of_single_ones(make_node, shards):
+    rng = random.Random(83)
+    lines = """FT.CREATE # PREFIX 1 # SCHEMA n NUMERIC; FT.CREATE # PREFIX 1 # SCHEMA n TAG; FT.CREATE # SCHEMA n; FT.CREATE #
+        FT.ALTER # SCHEMA ADD # TAG; FT.DROPINDEX #; FT.ALIASADD # #; FT.ALIASUPDATE # #; FT.ALIASDEL #; FT.CONFIG SET TIMEOUT 900@
+        FT.CONFIG SET NOTHING 1; FT.CONFIG SET MAXEXPANSIONS -1"""
+    runs = [lines] * 3 + ["FT.DEL # #@; FT.DEL # #@; FT.DEL # #@ NOW", "HSET #@ n 1", "FT.DROPINDEX # DD; SELECT 1; SELECT 0; SELECT 0"]
+    checks = [("FT._LIST",), ("FT.CONFIG", "GET", "TIMEOUT"), ("DBSIZE",), *[("FT.EXPLAIN", name, "@n:[1 2]") for name in "abcd"]]
+    calls = [("ACL", "SETUSER", "default", "resetkeys", "~a*", "~b*", "~c*")]
+    for _ in range(60):
+        for line in rng.choices(re.split(r"[;\n]", rng.choice(runs)), k=rng.randrange(1, 12)):
+            calls.append(re.sub("[#@]", lambda it: rng.choice("abcd" if it[0] == "#" else "01"), line).split())
+        calls += checks
+    single, together = ([repr(it) for it in pipelined(make_node(cluster__shards=shards).start(), calls, batch)] for batch in (1, 1000))
+    assert together == single
 
 
 def test_defaults_hold_on_every_node(make_cluster):

@@ -403,6 +403,27 @@ pub(crate) async fn unlink(
     outcome.unwrap_or_else(refusals::reply)
 }
 
+/// Deletes keys of database 0 in their order, as a pipeline does. Returns a reply for each.
+pub(crate) async fn unlink_each<'k>(
+    host: &impl TransactionHost,
+    seed: u64,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> Vec<Reply<'static>> {
+    let command = engine::by_name(b"unlink").expect("UNLINK is a command");
+    let (slots, mut pipeline, mut replies) = (host.routing(), Pipeline::default(), Vec::new());
+    keys.for_each(|key| pipeline.push(command, Db::default(), &[b"unlink", key], &slots));
+    let mut shared = Shared {
+        client: Some(Client::default()),
+        seed,
+        written: Vec::new(),
+    };
+    while !pipeline.is_empty() {
+        pipeline.run(&mut shared.context(host, &slots)).await;
+        pipeline.take_replies(|reply| replies.extend(reply.cloned()));
+    }
+    replies
+}
+
 /// Runs a step of two-phase commit.
 pub(crate) async fn ask(
     host: &impl Host,

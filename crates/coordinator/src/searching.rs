@@ -8,7 +8,7 @@
 //! - `memory` reserves memory for the hits and their copies.
 //! - `aggregation` runs the steps of `FT.AGGREGATE`, and its cursors.
 //! - `documents` reads and deletes documents by key, and `profile` times a search.
-//! - `queued` runs `FT` commands in `MULTI`.
+//! - `queued` runs `FT` commands in `MULTI`, and `edits` the consecutive writes of a pipeline.
 //! - `replies` and `description` build the replies.
 //!
 //! A call starts with the index definitions that its node knows, which may be outdated. Each shard checks that it has the same definition.
@@ -19,6 +19,7 @@ mod defaults;
 mod definitions;
 mod description;
 mod documents;
+mod edits;
 mod local;
 mod memory;
 mod merged;
@@ -40,6 +41,7 @@ use shard::Refusal;
 
 pub use defaults::Defaults;
 pub use definitions::{drop_all, has_indexes};
+pub use edits::{Edit, run_edits};
 pub use local::{HeadStart, LocalSearcher};
 pub use memory::Memory;
 pub use queued::{Prepared, Waiting};
@@ -212,13 +214,10 @@ impl<H: TransactionHost> Searcher<'_, H> {
 
     async fn attempt(&mut self, verb: Verb, args: &[&[u8]]) -> Outcome {
         match verb {
-            Verb::Create => self.create(args).await,
-            Verb::Alter => self.alter(args).await,
             Verb::DropIndex => self.drop_index(args).await,
-            Verb::AliasAdd | Verb::AliasUpdate => {
-                self.set_alias(args, verb == Verb::AliasUpdate).await
+            Verb::Create | Verb::Alter | Verb::AliasAdd | Verb::AliasUpdate | Verb::AliasDel => {
+                self.commit(self.changes(verb, args)?).await
             }
-            Verb::AliasDel => self.delete_alias(args[1]).await,
             Verb::List => {
                 let names = stored::indexes(&self.known).map(|it| it.0.as_bytes());
                 let names = names.filter(|name| self.target(name).is_ok());

@@ -15,6 +15,7 @@ mod cluster;
 mod deferred;
 mod dispatch;
 mod early_reads;
+mod edits;
 pub(crate) mod export;
 pub(crate) mod handlers;
 mod observers;
@@ -362,6 +363,9 @@ impl Session {
             None if !self.pending.publications.is_empty() => {
                 Step::Publish(std::mem::take(&mut self.pending.publications))
             }
+            None if let Some(edits) = self.pending.edits.take() => {
+                Step::Defer(self.defer_edits(edits))
+            }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,
             None if is_paused => Step::Pause,
@@ -508,6 +512,10 @@ impl Session {
         request: &[u8],
         output: &mut Vec<u8>,
     ) {
+        if let count @ 1.. = std::mem::take(&mut self.pending.deferred_edits) {
+            self.answer_edits(reply, count, output);
+            return self.calls.count_answered(request);
+        }
         self.calls.note_reply(reply);
         self.calls.count_answered(request);
         self.reply_first(output);

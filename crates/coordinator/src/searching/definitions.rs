@@ -12,7 +12,7 @@ use keyspace::Settings;
 use keyspace::indexes::definitions::{self as stored, setting_of_alias, setting_of_index};
 use search::schema::Schema;
 
-use super::{Outcome, REDEFINITIONS_MAX, Searcher, Stop, Target, UNKNOWN_INDEX};
+use super::{Outcome, REDEFINITIONS_MAX, Searcher, Stop, Target, UNKNOWN_INDEX, Verb};
 use crate::cross::{self, TransactionHost};
 use crate::refusals;
 use crate::settings::{self, Changes};
@@ -49,15 +49,7 @@ pub fn has_indexes(settings: &Settings) -> bool {
 
 /// Drops all indexes and aliases, as a flush of database 0 does in Redis. The reply is `OK` or a refusal.
 pub async fn drop_all(host: &impl TransactionHost, known: Arc<Settings>) -> Reply<'static> {
-    let mut searcher = Searcher {
-        host,
-        known,
-        may_use: &|_, _| true,
-        is_resp3: false,
-        rng: Rng::new(0),
-        memory: super::Memory::default(),
-        head_start: super::HeadStart::default(),
-    };
+    let mut searcher = Searcher::unrestricted(host, known);
     for _ in 0..REDEFINITIONS_MAX {
         let indexes = stored::indexes(&searcher.known).map(|it| setting_of_index(it.0));
         let aliases = stored::aliases(&searcher.known).map(|it| setting_of_alias(it.0));
@@ -65,7 +57,7 @@ pub async fn drop_all(host: &impl TransactionHost, known: Arc<Settings>) -> Repl
         if changes.is_empty() {
             return Reply::Ok;
         }
-        if let Ok(reply) | Err(Stop::Reply(reply)) = searcher.change(changes).await {
+        if let Ok(reply) | Err(Stop::Reply(reply)) = searcher.commit(changes).await {
             return reply;
         }
         if let Err(refusal) = searcher.refresh().await {
@@ -75,13 +67,37 @@ pub async fn drop_all(host: &impl TransactionHost, known: Arc<Settings>) -> Repl
     refusals::reply(shard::Refusal::Busy)
 }
 
-impl<H: TransactionHost> Searcher<'_, H> {
+impl<'s, H: TransactionHost> Searcher<'s, H> {
+    /// One that may use all indexes.
+    pub(super) fn unrestricted(host: &'s H, known: Arc<Settings>) -> Self {
+        Searcher {
+            host,
+            known,
+            may_use: &|_, _| true,
+            is_resp3: false,
+            rng: Rng::new(0),
+            memory: super::Memory::default(),
+            head_start: super::HeadStart::default(),
+        }
+    }
+
     fn require_upgrade(&self, otherwise: &'static str) -> Outcome<()> {
         let has_it = self.host.has_feature(Feature::ManyIndexes);
         has_it.then_some(()).ok_or(refusal(otherwise))
     }
 
-    async fn change(&self, changes: Changes) -> Outcome {
+    /// The changes of the known settings that a call asks for.
+    pub(super) fn changes(&self, verb: Verb, args: &[&[u8]]) -> Outcome<Changes> {
+        let changes = match verb {
+            Verb::Create => self.create(args)?,
+            Verb::Alter => self.alter(args)?,
+            Verb::DropIndex => self.removal(args)?,
+            Verb::AliasAdd | Verb::AliasUpdate => {
+                self.set_alias(args, verb == Verb::AliasUpdate)?
+            }
+            Verb::AliasDel => self.delete_alias(args[1])?,
+            _ => unreachable!("{verb:?} changes no definition"),
+        };
         let added = changes
             .iter()
             .filter_map(|it| Some(it.0.len() + it.1.as_ref()?.len()));
@@ -98,22 +114,26 @@ impl<H: TransactionHost> Searcher<'_, H> {
                 "ERR the definitions of indexes and aliases would exceed 8 MiB; drop some first",
             ));
         }
+        Ok(changes)
+    }
+
+    /// Makes changes, unless the settings are no longer the known ones.
+    pub(super) async fn commit(&self, changes: Changes) -> Outcome {
         let shards = self.host.routing().shards();
         let reply = settings::change_at(self.host, shards, Some(&self.known), &changes).await;
         reply.ok_or(Stop::Unless(refusals::reply(shard::Refusal::Busy)))
     }
 
-    async fn define(&self, name: &str, args: &[&[u8]]) -> Outcome {
+    fn define(&self, name: &str, args: &[&[u8]]) -> Outcome<Changes> {
         let schema = Schema::parse(args)?;
         self.permit(&schema, false)?;
         if schema.indexes_all.is_some() {
             self.require_upgrade("ERR INDEXALL needs format 5; upgrade all nodes first")?;
         }
-        self.change(vec![(setting_of_index(name), Some(stored::encode(args)))])
-            .await
+        Ok(vec![(setting_of_index(name), Some(stored::encode(args)))])
     }
 
-    pub(super) async fn create(&self, args: &[&[u8]]) -> Outcome {
+    fn create(&self, args: &[&[u8]]) -> Outcome<Changes> {
         let name = name_of(args[1])?;
         if stored::resolve(&self.known, args[1]).is_some() {
             return Err(refusal("Index already exists"));
@@ -134,10 +154,10 @@ impl<H: TransactionHost> Searcher<'_, H> {
                 "ERR there are 100000 indexes, which is the limit; drop one first",
             ));
         }
-        self.define(name, &args[2..]).await
+        self.define(name, &args[2..])
     }
 
-    pub(super) async fn alter(&self, args: &[&[u8]]) -> Outcome {
+    fn alter(&self, args: &[&[u8]]) -> Outcome<Changes> {
         let target = self.target(args[1])?;
         match args[2..] {
             [schema, add, _, ..] if is(schema, "schema") && is(add, "add") => {}
@@ -165,16 +185,26 @@ impl<H: TransactionHost> Searcher<'_, H> {
                 "ERR syntax error; expected a field after SCHEMA ADD",
             ));
         }
-        self.define(&target.name, &extended).await
+        self.define(&target.name, &extended)
     }
 
     pub(super) async fn drop_index(&mut self, args: &[&[u8]]) -> Outcome {
+        let changes = self.removal(args)?;
+        if args.get(2).is_some_and(|it| is(it, "dd")) {
+            let target = self.target(args[1])?;
+            self.delete_documents(&target).await?;
+        }
+        self.commit(changes).await
+    }
+
+    /// Removes an index with its aliases.
+    fn removal(&self, args: &[&[u8]]) -> Outcome<Changes> {
         let target = self.target(args[1])?;
         match args[2..] {
             [] => {}
             // Some clients send an empty argument when `DD` is not wanted.
             [b""] => {}
-            [option] if is(option, "dd") => self.delete_documents(&target).await?,
+            [option] if is(option, "dd") => {}
             _ => {
                 return Err(refusal(
                     "ERR syntax error; expected FT.DROPINDEX index [DD]",
@@ -184,7 +214,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
         let aliases = stored::aliases(&self.known).filter(|it| it.1 == target.name.as_bytes());
         let names = aliases.map(|it| setting_of_alias(it.0));
         let names = names.chain([setting_of_index(&target.name)]);
-        self.change(names.map(|it| (it, None)).collect()).await
+        Ok(names.map(|it| (it, None)).collect())
     }
 
     /// Deletes an index's documents. The index stays until they are gone, so a failed call can be repeated.
@@ -217,7 +247,7 @@ impl<H: TransactionHost> Searcher<'_, H> {
         Ok(())
     }
 
-    pub(super) async fn set_alias(&self, args: &[&[u8]], may_exist: bool) -> Outcome {
+    fn set_alias(&self, args: &[&[u8]], may_exist: bool) -> Outcome<Changes> {
         let (alias, target) = (name_of(args[1])?, self.target(args[2])?);
         if target.name.as_bytes() != args[2] {
             return Err(Stop::Reply(UNKNOWN_INDEX));
@@ -230,16 +260,15 @@ impl<H: TransactionHost> Searcher<'_, H> {
             Some(_) if may_exist => drop(self.target(args[1])?),
             Some(_) => return Err(refusal("Alias already exists")),
         }
-        self.change(vec![(setting_of_alias(alias), Some(args[2].to_vec()))])
-            .await
+        Ok(vec![(setting_of_alias(alias), Some(args[2].to_vec()))])
     }
 
-    pub(super) async fn delete_alias(&self, alias: &[u8]) -> Outcome {
+    fn delete_alias(&self, alias: &[u8]) -> Outcome<Changes> {
         let setting = setting_of_alias(name_of(alias)?);
         self.known
             .get(&setting)
             .ok_or(refusal("Alias does not exist"))?;
         self.target(alias)?;
-        self.change(vec![(setting, None)]).await
+        Ok(vec![(setting, None)])
     }
 }

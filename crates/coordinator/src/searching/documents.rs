@@ -13,17 +13,23 @@ use crate::cross::{self, TransactionHost};
 use crate::refusals;
 
 impl<H: TransactionHost> Searcher<'_, H> {
-    /// `FT.DEL`. It deletes only keys under one of the index's prefixes, because the user's access is checked only for those.
+    /// `FT.DEL`.
     pub(super) async fn delete_document(&mut self, args: &[&[u8]]) -> Outcome {
+        let key = self.deleted_key(args)?;
+        Ok(cross::unlink(self.host, self.rng.draw(), &[key]).await)
+    }
+
+    /// The key that `FT.DEL` deletes. It must be under one of the index's prefixes, because the user's access is checked only for those.
+    pub(super) fn deleted_key<'a>(&self, args: &[&'a [u8]]) -> Outcome<&'a [u8]> {
         let target = self.target(args[1])?;
         self.permit(&target.schema, true)?;
-        Ok(match args[3..] {
+        Err(Stop::Reply(match args[3..] {
             // The `DD` option, which also deletes the key, is implied: a document cannot leave the index while its key exists.
             [option] if !is(option, "dd") => SYNTAX,
             [_, _, ..] => SYNTAX,
             _ if !target.schema.covers(args[2]) => Reply::ZERO,
-            _ => cross::unlink(self.host, self.rng.draw(), &args[2..3]).await,
-        })
+            _ => return Ok(args[2]),
+        }))
     }
 
     /// For each key, its fields and values, or null unless the index has it.

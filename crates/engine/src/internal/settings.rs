@@ -36,7 +36,8 @@ pub const OR_IF_TEXT: &str = " ";
 
 const SET: u8 = b'=';
 
-const FULL: Reply<'static> = Reply::refusal(
+/// The reply to a change that would make the settings too large.
+pub const FULL: Reply<'static> = Reply::refusal(
     "ERR the cluster settings would exceed 1 MiB, including ACL users; free space with ACL DELUSER",
 );
 

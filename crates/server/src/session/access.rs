@@ -50,6 +50,7 @@ impl Session {
                 | Step::Prepare
                 | Step::Defer(
                     Deferred::Configure(_)
+                    | Deferred::Edits(_)
                     | Deferred::Exec(_)
                     | Deferred::Export(_)
                     | Deferred::Search(_),

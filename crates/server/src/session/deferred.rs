@@ -41,6 +41,8 @@ pub(crate) enum Deferred {
     Configure(Configure),
     /// An `FT.*` command, on the indexes of all shards.
     Search(Box<handlers::Searching>),
+    /// Several [`FT` writes](super::edits). The reply is an array of their replies, or the refusal of all.
+    Edits(Vec<Deferred>),
     /// `SYNC`, which exports a replica of each shard. The connection streams the reply itself.
     Export(Export),
     /// `PICCOLO FILE`: lists this node's files, or reads the range with this name, offset and length.
@@ -108,6 +110,7 @@ impl Deferred {
                 reply
             }
             Deferred::Search(call) => Box::pin(call.execute(server)).await,
+            Deferred::Edits(calls) => Box::pin(super::edits::execute(&calls, server)).await,
             Deferred::Sentinel(lookup) => lookup.execute(server).await,
             Deferred::Info(info) => info.execute(server).await,
             Deferred::Save => handlers::save(core).await,

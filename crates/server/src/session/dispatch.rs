@@ -192,6 +192,9 @@ impl<'s> Dispatcher<'s> {
         {
             return Outcome::Later;
         }
+        if session.pending.edits.is_some() && !session.may_follow_edits(args) {
+            return Outcome::Later;
+        }
         let Some(command) = command else {
             return self.dispatch_session_command(session, args);
         };
@@ -432,6 +435,10 @@ impl<'s> Dispatcher<'s> {
             }
             return Outcome::Deferred;
         }
+        // Such a command has replied without any effect, and its reply must follow those of the collected writes.
+        if session.pending.edits.is_some() {
+            return Outcome::Later;
+        }
         if session.pending.publications.len() > before {
             return Outcome::Published;
         }
@@ -456,7 +463,7 @@ impl<'s> Dispatcher<'s> {
     /// Answers a command that does not run. That aborts an open transaction.
     #[cold]
     pub(super) fn refuse(&mut self, session: &mut Session, refusal: Reply<'static>) -> Outcome {
-        if !session.pending.publications.is_empty() {
+        if session.pending.has_collected() {
             return Outcome::Later;
         }
         session.state.abort();
@@ -464,7 +471,7 @@ impl<'s> Dispatcher<'s> {
     }
 
     pub(super) fn protocol_error(&mut self, session: &mut Session, error: &ProtocolError) -> Step {
-        if self.round.has_batch() || !session.pending.publications.is_empty() {
+        if self.round.has_batch() || session.pending.has_collected() {
             // The commands before the error are answered first. The next round meets the error again.
             session.parser = Parser::new();
             return Step::Flush;

@@ -5,6 +5,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::blocking_tail::BlockingTail;
 use super::deferred::{Awaited, Deferred};
+use super::edits::Edits;
 use super::transaction::PendingExec;
 use crate::messaging::pubsub::{Joining, Publications};
 use crate::shared::CoreServer;
@@ -17,6 +18,10 @@ pub(crate) struct Pending {
     pub(super) early: Option<Box<super::early_reads::EarlyReplies>>,
     /// Set by a command that is deferred. Its handler's reply is discarded.
     pub(super) deferred: Option<Deferred>,
+    /// The latest consecutive `FT` writes. They run before any other command is dispatched.
+    pub(super) edits: Option<Box<Edits>>,
+    /// The number of writes in the [`Deferred::Edits`] in flight.
+    pub(super) deferred_edits: usize,
     /// Set by a command that must not reply before this node receives the events of all shards.
     pub(super) awaits_events: bool,
     /// Set by a subscription whose reply must wait until the other nodes know of it, so that their `PUBLISH` replies count the subscriber.
@@ -53,6 +58,11 @@ pub(crate) struct Pending {
 }
 
 impl Pending {
+    /// Whether commands outside the batch wait for their replies.
+    pub(super) fn has_collected(&self) -> bool {
+        !self.publications.is_empty() || self.edits.is_some()
+    }
+
     /// Takes the confirmations that the reply of the current command must wait for.
     pub(super) fn take_awaited(&mut self, server: &CoreServer) -> Option<Awaited> {
         let store = server.core.store();

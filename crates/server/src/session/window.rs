@@ -166,7 +166,7 @@ impl Dispatcher<'_> {
             if session.replies.silent {
                 session.suppress_reply(outcome, replied_bytes, self.output);
             }
-            if outcome == Outcome::Deferred {
+            if outcome == Outcome::Deferred && !session.collect_edit(args) {
                 return Some(Step::Defer(
                     session
                         .pending

@@ -193,6 +193,11 @@ impl Configure {
         }
     }
 
+    /// The changes for the whole cluster.
+    pub(crate) fn changes(&self) -> &Changes {
+        &self.cluster
+    }
+
     /// Applies all changes, or none.
     pub(crate) async fn execute(self, server: &CoreServer) -> Reply<'static> {
         let changed = change_cluster(&server.core, &server.shared, self.cluster, self.user).await;
@@ -261,9 +266,6 @@ pub(super) fn set(session: &mut Session, args: &[&[u8]]) -> Reply<'static> {
             ));
         }
     }
-    let names = pairs.iter().map(|[name, _]| shown(name));
-    let names: Vec<_> = names.collect();
-    tracing::info!(settings = names.join(" "), "a client is changing settings");
     session.defer_reply(Deferred::Configure(change))
 }
 

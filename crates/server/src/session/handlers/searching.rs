@@ -320,6 +320,15 @@ impl Searching {
         self.verb != Verb::Cursor && !self.args.iter().any(opens_cursor)
     }
 
+    /// The parts of a [`searching::Edit::Call`].
+    pub(crate) fn parts(&self) -> (Verb, Vec<&[u8]>, impl Fn(&[Vec<u8>], bool) -> bool) {
+        let args = || Vec::from_iter(self.args.iter().map(Vec::as_slice));
+        let may_use = move |prefixes: &[Vec<u8>], deletes: bool| {
+            (self.user).may_use_prefixes(self.spec, &args(), prefixes, deletes)
+        };
+        (self.verb, args(), may_use)
+    }
+
     pub(crate) async fn execute(mut self, server: &CoreServer) -> Reply<'static> {
         let (queued, head_start) = (self.queued.take(), std::mem::take(&mut self.head_start));
         let must_yield = head_start.has_rows();
