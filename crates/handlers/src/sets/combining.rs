@@ -269,14 +269,8 @@ fn store(
         if format.lacks(Feature::CorrectedResults) || !set.could_pack(members.len()) {
             set.expect(members.len(), first);
         }
-        // The members of large sources arrive in hash order, which would crowd the first buckets of the new table. Spread them instead.
-        let stride = if set.is_table() {
-            members.len().isqrt()
-        } else {
-            1
-        };
-        let mut set = SetBuilder::new(set);
-        for member in (0..stride).flat_map(|start| members[start..].iter().step_by(stride)) {
+        let mut set = SetBuilder::new(set).expecting(members.len());
+        for member in &members {
             context.meter.element(Element::Bytes(member), Meter::INSERT);
             set.add(member);
         }

@@ -182,11 +182,6 @@ impl SetMut<'_> {
         }
     }
 
-    /// Whether the set is a table, whose order does not depend on the order in which members are added.
-    pub fn is_table(&self) -> bool {
-        self.0.run().is_none()
-    }
-
     /// Whether a packed set may have `count` members.
     pub fn could_pack(&self, count: usize) -> bool {
         count <= most_packed(self.0.limits)
