@@ -71,7 +71,7 @@ impl Array {
 
     /// The number of [slices](SLICE) that have an element.
     pub fn slices(&self) -> usize {
-        self.root.as_ref().map_or(0, |root| root.slices)
+        self.root.as_ref().map_or(0, Node::slices)
     }
 
     /// The size of the elements in a range, in logarithmic time.

@@ -58,16 +58,15 @@ pub(super) struct Node {
     pub(super) last: u64,
     pub(super) size: Size,
     pub(super) memory_bytes: usize,
-    /// The number of slices that have an element.
-    pub(super) slices: usize,
     body: Body,
 }
 
+/// The second field is [`Node::slices`], at most `u32::MAX`. It takes no memory beside the tag.
 #[derive(Clone)]
 enum Body {
     /// For each element in order: its distance from `first` and its length, as varints, and its value.
-    Leaf(Arc<Vec<u8>>),
-    Fork(Arc<[Node; 2]>),
+    Leaf(Arc<Vec<u8>>, u32),
+    Fork(Arc<[Node; 2]>, u32),
 }
 
 /// The least index of the upper half of a fork over `first < last`.
@@ -77,6 +76,10 @@ fn pivot(first: u64, last: u64) -> u64 {
 
 fn share_slice(one: u64, other: u64) -> bool {
     one / SLICE == other / SLICE
+}
+
+fn slices_of([low, high]: &[Node; 2]) -> usize {
+    low.slices() + high.slices() - usize::from(share_slice(low.last, high.first))
 }
 
 fn put_element(packed: &mut Vec<u8>, first: u64, (index, value): Element<'_>) {
@@ -109,16 +112,16 @@ impl Node {
             put_element(&mut packed, first, *element);
         }
         packed.shrink_to_fit();
+        let slices = match share_slice(first, last) {
+            true => 1,
+            false => elements.chunk_by(|a, b| share_slice(a.0, b.0)).count() as u32,
+        };
         Node {
             first,
             last,
             size,
             memory_bytes: leaf_memory_bytes(&packed),
-            slices: match share_slice(first, last) {
-                true => 1,
-                false => elements.chunk_by(|a, b| share_slice(a.0, b.0)).count(),
-            },
-            body: Body::Leaf(Arc::new(packed)),
+            body: Body::Leaf(Arc::new(packed), slices),
         }
     }
 
@@ -128,8 +131,7 @@ impl Node {
             last: 0,
             size: Size::default(),
             memory_bytes: 0,
-            slices: 0,
-            body: Body::Fork(halves),
+            body: Body::Fork(halves, 0),
         };
         node.refresh();
         node
@@ -137,24 +139,32 @@ impl Node {
 
     /// Derives a fork's fields from its halves, and merges those if they are small.
     fn refresh(&mut self) {
-        let Body::Fork(halves) = &self.body else {
+        let Body::Fork(halves, slices) = &mut self.body else {
             return;
         };
         let [low, high] = &**halves;
         (self.first, self.last, self.size) = (low.first, high.last, low.size.plus(high.size));
         self.memory_bytes =
             ARC_BYTES + size_of::<[Node; 2]>() + low.memory_bytes + high.memory_bytes;
-        self.slices = low.slices + high.slices - usize::from(share_slice(low.last, high.first));
+        *slices = slices_of(halves).try_into().unwrap_or(u32::MAX);
         if self.size.is_small() {
             *self = Node::build(&Vec::from_iter(low.elements().chain(high.elements())));
+        }
+    }
+
+    /// The number of slices that have an element.
+    pub(super) fn slices(&self) -> usize {
+        match &self.body {
+            Body::Fork(halves, u32::MAX) => slices_of(halves),
+            Body::Leaf(_, slices) | Body::Fork(_, slices) => *slices as usize,
         }
     }
 
     /// The bytes of a leaf; none for a fork.
     pub(super) fn packed(&self) -> &[u8] {
         match &self.body {
-            Body::Leaf(packed) => packed,
-            Body::Fork(_) => &[],
+            Body::Leaf(packed, _) => packed,
+            Body::Fork(..) => &[],
         }
     }
 
@@ -167,7 +177,7 @@ impl Node {
     /// The first leaf that reaches `index`, or else the last one.
     pub(super) fn leaf_at(&self, index: u64) -> &Node {
         let mut node = self;
-        while let Body::Fork(halves) = &node.body {
+        while let Body::Fork(halves, _) = &node.body {
             node = &halves[usize::from(index > halves[0].last)];
         }
         node
@@ -176,7 +186,7 @@ impl Node {
     /// The last leaf that starts at or before `index`, or else the first one.
     fn leaf_before(&self, index: u64) -> &Node {
         let mut node = self;
-        while let Body::Fork(halves) = &node.body {
+        while let Body::Fork(halves, _) = &node.body {
             node = &halves[usize::from(index >= halves[1].first)];
         }
         node
@@ -216,8 +226,8 @@ impl Node {
         match &self.body {
             _ if self.is_outside(range) => Size::default(),
             _ if self.is_within(range) => self.size,
-            Body::Fork(halves) => halves[0].measure(range).plus(halves[1].measure(range)),
-            Body::Leaf(_) => Size::of(self.elements().filter(|it| range.contains(&it.0))),
+            Body::Fork(halves, _) => halves[0].measure(range).plus(halves[1].measure(range)),
+            Body::Leaf(..) => Size::of(self.elements().filter(|it| range.contains(&it.0))),
         }
     }
 
@@ -247,7 +257,7 @@ impl Node {
         } else if self.first >= pivot {
             self.set(high);
             *self = Node::fork(Arc::new([Node::build(low), self.clone()]));
-        } else if let Body::Fork(halves) = &mut self.body {
+        } else if let Body::Fork(halves, _) = &mut self.body {
             let halves = Arc::make_mut(halves);
             halves[0].set(low);
             halves[1].set(high);
@@ -257,7 +267,7 @@ impl Node {
 
     /// Sets an element of a leaf that stays small and keeps its first index. Otherwise returns false.
     fn set_in_place(&mut self, (index, value): Element<'_>) -> bool {
-        let Body::Leaf(packed) = &mut self.body else {
+        let Body::Leaf(packed, slices) = &mut self.body else {
             return false;
         };
         let mut size = self.size.plus(Size {
@@ -291,7 +301,7 @@ impl Node {
         packed.shrink_to_fit();
         (self.last, self.size) = (self.last.max(index), size);
         self.memory_bytes = leaf_memory_bytes(packed);
-        self.slices += usize::from(!has_slice);
+        *slices += u32::from(!has_slice);
         true
     }
 
@@ -303,7 +313,7 @@ impl Node {
         if self.is_outside(range) {
             return true;
         }
-        if let Body::Fork(halves) = &mut self.body {
+        if let Body::Fork(halves, _) = &mut self.body {
             let [low, high] = Arc::make_mut(halves);
             match (low.remove(range), high.remove(range)) {
                 (true, true) => self.refresh(),
@@ -359,8 +369,8 @@ pub(super) fn scan(root: Option<&Node>, from: u64, to: u64) -> impl Iterator<Ite
 impl Defrag for Node {
     fn defrag(&mut self, walk: &mut Walk<'_>) {
         match &mut self.body {
-            Body::Leaf(packed) => packed.defrag(walk),
-            Body::Fork(halves) => walk.shallow(halves),
+            Body::Leaf(packed, _) => packed.defrag(walk),
+            Body::Fork(halves, _) => walk.shallow(halves),
         }
     }
 }
