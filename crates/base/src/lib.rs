@@ -1,8 +1,9 @@
 //! The words that every crate shares: identities, slots, databases, time.
 //!
-//! Also the primitives whose output is part of the formats: the seeded RNG, varints and byte layouts. And the
+//! Also the primitives whose output is part of the formats: the seeded RNG, checksums, varints and byte layouts. And the
 //! [`spare`] memory of the process.
 
+mod checksum;
 mod db;
 pub mod defrag;
 mod double;
@@ -24,6 +25,7 @@ mod time;
 pub mod usage;
 pub mod varint;
 
+pub use checksum::{crc32c, crc32c_append};
 pub use db::{Db, DbSet, PerDb, Swaps};
 pub use double::DoubleText;
 pub use family::{FAMILIES_MAX, KeyFilter, Prefix};

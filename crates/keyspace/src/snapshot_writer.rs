@@ -163,11 +163,11 @@ impl Slice {
         self.header.body_bytes =
             u32::try_from(body_bytes).expect("a slice is at most one key and value above 32 KiB");
         let header = self.header.encode();
-        *crc = crc32c::crc32c_append(*crc, &header);
+        *crc = base::crc32c_append(*crc, &header);
         let body_start = self.body_start();
         out[self.start..self.start + SliceHeader::BYTES].copy_from_slice(&header);
         out[self.start + SliceHeader::BYTES..body_start].copy_from_slice(&crc.to_le_bytes());
-        *crc = crc32c::crc32c_append(*crc, &out[body_start..]);
+        *crc = base::crc32c_append(*crc, &out[body_start..]);
         out.extend_from_slice(&crc.to_le_bytes());
         u64::from(self.header.count)
     }
@@ -176,7 +176,7 @@ impl Slice {
 pub(crate) fn write_end(entries: u64, crc: &mut u32, out: &mut Vec<u8>) {
     let end = SliceHeader::end(entries).encode();
     debug_assert_eq!(end[0], END);
-    *crc = crc32c::crc32c_append(*crc, &end);
+    *crc = base::crc32c_append(*crc, &end);
     out.extend_from_slice(&end);
     out.extend_from_slice(&crc.to_le_bytes());
 }
@@ -278,7 +278,7 @@ impl Snapshot {
         let start = out.len();
         if let Some(header) = self.header.take() {
             let bytes = header.encode();
-            self.crc = crc32c::crc32c(&bytes);
+            self.crc = base::crc32c(&bytes);
             out.extend_from_slice(&bytes);
             out.extend_from_slice(&self.crc.to_le_bytes());
             for (kind, part) in std::mem::take(&mut self.parts) {

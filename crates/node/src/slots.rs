@@ -49,5 +49,5 @@ impl KnownSlots {
 pub(crate) fn share_of(slots: &SlotMap, shard: ShardId) -> u32 {
     let mut bytes = Vec::new();
     slots.encode_share(shard, &mut bytes);
-    crc32c::crc32c(&bytes)
+    base::crc32c(&bytes)
 }

@@ -86,10 +86,10 @@ pub fn encode(out: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
 }
 
 fn checksum(header: &[u8], pieces: &[&[u8]]) -> u32 {
-    let start = crc32c::crc32c(&header[..8]);
+    let start = base::crc32c(&header[..8]);
     pieces
         .iter()
-        .fold(start, |crc, piece| crc32c::crc32c_append(crc, piece))
+        .fold(start, |crc, piece| base::crc32c_append(crc, piece))
 }
 
 /// Why bytes are not a frame.
@@ -273,7 +273,7 @@ mod tests {
         assert_eq!(bytes[..8], [3, 0, 0, 0, 3, 1, 0, 0]);
         assert_eq!(
             bytes[8..12],
-            crc32c::crc32c(b"\x03\0\0\0\x03\x01\0\0abc").to_le_bytes()
+            base::crc32c(b"\x03\0\0\0\x03\x01\0\0abc").to_le_bytes()
         );
         assert_eq!(bytes[12..], *b"abc");
     }

@@ -119,10 +119,10 @@ pub fn segments(disk: &MemDisk, dir: &Path) {
         let (version, crc) = (10..12, 40..44);
         let is_intact = bytes
             .get(crc.clone())
-            .is_some_and(|found| *found == crc32c::crc32c(&bytes[..crc.start]).to_le_bytes());
+            .is_some_and(|found| *found == base::crc32c(&bytes[..crc.start]).to_le_bytes());
         if name.ends_with(".seg") && is_intact {
             bytes[version].copy_from_slice(&1_u16.to_le_bytes());
-            let sum = crc32c::crc32c(&bytes[..crc.start]);
+            let sum = base::crc32c(&bytes[..crc.start]);
             bytes[crc].copy_from_slice(&sum.to_le_bytes());
             disk.set_contents(&path, &bytes);
         }
@@ -162,7 +162,7 @@ fn keyspace(state: &[u8], out: &mut Vec<u8>) {
     const END: u8 = 3;
     let mut crc = 0;
     let mut put = |part: &[u8]| {
-        crc = crc32c::crc32c_append(crc, part);
+        crc = base::crc32c_append(crc, part);
         out.extend_from_slice(part);
         out.extend_from_slice(&crc.to_le_bytes());
     };

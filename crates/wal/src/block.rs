@@ -39,10 +39,10 @@ impl BlockHeader {
         block[16..24].copy_from_slice(&self.previous.0.to_le_bytes());
         block[24..32].copy_from_slice(&self.synced_upto.0.to_le_bytes());
         block[32..36].copy_from_slice(&self.body_length.to_le_bytes());
-        let crc = crc32c::crc32c_append(seed, &block[8..]);
+        let crc = base::crc32c_append(seed, &block[8..]);
         let crc = others
             .iter()
-            .fold(crc, |crc, other| crc32c::crc32c_append(crc, other));
+            .fold(crc, |crc, other| base::crc32c_append(crc, other));
         block[..4].copy_from_slice(&MAGIC);
         block[4..8].copy_from_slice(&crc.to_le_bytes());
     }
@@ -63,7 +63,7 @@ impl BlockHeader {
     /// Whether `block`, from which this header was read, has the right length and the right checksum for that [`seed`].
     pub(crate) fn vouches_for(&self, seed: u32, block: &[u8]) -> bool {
         block.len() as u64 == self.block_length()
-            && u32_at(block, 4) == crc32c::crc32c_append(seed, &block[8..])
+            && u32_at(block, 4) == base::crc32c_append(seed, &block[8..])
     }
 
     /// The size of header and body.
@@ -74,7 +74,7 @@ impl BlockHeader {
 
 /// The seed of the checksums in the segment of that number.
 pub(crate) fn seed(sequence: u64) -> u32 {
-    crc32c::crc32c(&sequence.to_le_bytes())
+    base::crc32c(&sequence.to_le_bytes())
 }
 
 /// The number at `offset`, which must lie within `bytes`.

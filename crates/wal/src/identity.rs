@@ -94,7 +94,7 @@ impl Identity {
             "piccolo-node {FORMAT}\nnode {node}\nrun {run}\nincarnation {incarnation}\ncluster {cluster}\n\
              lineage {mark:016x} {noted:016x} {noted_at}\n"
         );
-        let crc = crc32c::crc32c(lines.as_bytes());
+        let crc = base::crc32c(lines.as_bytes());
         format!("{lines}crc32c {crc:08x}\n")
     }
 
@@ -107,7 +107,7 @@ impl Identity {
         let (lines, crc) = text
             .rsplit_once("crc32c ")
             .ok_or_else(|| damaged("its checksum is missing"))?;
-        if crc != format!("{:08x}\n", crc32c::crc32c(lines.as_bytes())) {
+        if crc != format!("{:08x}\n", base::crc32c(lines.as_bytes())) {
             return Err(damaged("checksum mismatch"));
         }
         let mut lines = lines.lines();
@@ -290,7 +290,7 @@ mod tests {
     fn a_later_format_is_refused_as_such() {
         let disk = MemDisk::new();
         let later = "piccolo-node 2\nsomething else\n";
-        let crc = crc32c::crc32c(later.as_bytes());
+        let crc = base::crc32c(later.as_bytes());
         let path = Path::new("node").join(FILE);
         disk.put(&path, format!("{later}crc32c {crc:08x}\n").as_bytes());
         let refused = Identity::load(&disk, Path::new("node"));

@@ -127,7 +127,7 @@ impl KeptFile {
     }
 
     fn crc(self, bytes: &[u8]) -> u32 {
-        crc32c::crc32c_append(crc32c::crc32c(self.name.as_bytes()), bytes)
+        base::crc32c_append(base::crc32c(self.name.as_bytes()), bytes)
     }
 }
 

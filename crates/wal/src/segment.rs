@@ -61,7 +61,7 @@ impl SegmentHeader {
         bytes.extend_from_slice(&self.sequence.to_le_bytes());
         bytes.extend_from_slice(&self.capacity.to_le_bytes());
         bytes.extend_from_slice(&self.start.0.to_le_bytes());
-        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        bytes.extend_from_slice(&base::crc32c(&bytes).to_le_bytes());
         for slot in 0..2 {
             bytes.resize(watermark_offset(slot) as usize, 0);
             bytes.extend_from_slice(&encode_watermark(self.sequence, LogPosition(0)));
@@ -78,7 +78,7 @@ impl SegmentHeader {
                 "truncated segment header",
             ));
         }
-        if bytes[..8] != MAGIC || u32_at(bytes, 40) != crc32c::crc32c(&bytes[..40]) {
+        if bytes[..8] != MAGIC || u32_at(bytes, 40) != base::crc32c(&bytes[..40]) {
             return Err(WalError::corrupt(path, 0, "the segment header is damaged"));
         }
         let found = u16::from_le_bytes([bytes[8], bytes[9]]);
@@ -110,7 +110,7 @@ fn watermark_offset(slot: usize) -> u64 {
 fn encode_watermark(sequence: u64, position: LogPosition) -> [u8; WATERMARK_BYTES] {
     let mut bytes = [0; WATERMARK_BYTES];
     bytes[..8].copy_from_slice(&position.0.to_le_bytes());
-    let crc = crc32c::crc32c_append(seed(sequence), &bytes[..8]);
+    let crc = base::crc32c_append(seed(sequence), &bytes[..8]);
     bytes[8..].copy_from_slice(&crc.to_le_bytes());
     bytes
 }

@@ -177,17 +177,17 @@ impl Header {
         for number in [replica.0, term, index] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
+        bytes.extend_from_slice(&base::crc32c(&bytes).to_le_bytes());
         bytes
     }
 
     fn seed(&self) -> u32 {
-        crc32c::crc32c(&self.encode()[..HEADER_BYTES as usize - CRC_BYTES])
+        base::crc32c(&self.encode()[..HEADER_BYTES as usize - CRC_BYTES])
     }
 }
 
 fn chunk_crc(seed: u32, number: u64, bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c_append(seed, &number.to_le_bytes()), bytes)
+    base::crc32c_append(base::crc32c_append(seed, &number.to_le_bytes()), bytes)
 }
 
 /// The directory of snapshots.

@@ -200,7 +200,7 @@ impl SnapshotLoader {
             return Ok(None);
         }
         let (part, crc) = (&bytes[at..at + len], &bytes[at + len..needed]);
-        let expected = crc32c::crc32c_append(self.crc, part);
+        let expected = base::crc32c_append(self.crc, part);
         if crc != expected.to_le_bytes() {
             return Err(SnapshotError::Checksum {
                 offset: self.offset + (at + len) as u64,

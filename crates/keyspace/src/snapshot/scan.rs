@@ -139,7 +139,7 @@ impl<R: Read + Seek> Scan<R> {
         if read < wanted {
             return Err(invalid(SnapshotError::Truncated { offset }));
         }
-        self.crc = crc32c::crc32c_append(self.crc, &out[..len]);
+        self.crc = base::crc32c_append(self.crc, &out[..len]);
         if out[len..] != self.crc.to_le_bytes() {
             let offset = offset - CRC_BYTES as u64;
             return Err(invalid(SnapshotError::Checksum { offset }));

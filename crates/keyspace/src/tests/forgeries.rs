@@ -80,7 +80,7 @@ pub(super) fn check(edits: &[u8]) -> Option<bool> {
         block[at] ^= bits;
     }
     for block in blocks {
-        crc = crc32c::crc32c_append(crc, &block);
+        crc = base::crc32c_append(crc, &block);
         bytes.extend(block.into_iter().chain(crc.to_le_bytes()));
     }
     let store = ORIGINAL.1.fork();

@@ -261,11 +261,11 @@ fn forged(bytes: &[u8], change: impl FnOnce(&mut Vec<Vec<u8>>)) -> Vec<u8> {
     let mut forged = Vec::new();
     for (number, mut part) in parts.into_iter().enumerate() {
         let header = if number == 0 { StreamHeader::BYTES } else { 12 };
-        crc = crc32c::crc32c_append(crc, &part[..header]);
+        crc = base::crc32c_append(crc, &part[..header]);
         part[header..header + 4].copy_from_slice(&crc.to_le_bytes());
         let body_end = part.len() - 4;
         if body_end > header {
-            crc = crc32c::crc32c_append(crc, &part[header + 4..body_end]);
+            crc = base::crc32c_append(crc, &part[header + 4..body_end]);
             part[body_end..].copy_from_slice(&crc.to_le_bytes());
         }
         forged.extend(part);

@@ -150,7 +150,7 @@ impl History {
         let events = self.kinds.entry(event.kind).or_default();
         let mut count = |event: &Event, change: fn(u32, u32) -> u32| {
             let sum = &mut self.digest[event.part()];
-            *sum = change(*sum, crc32c::crc32c(&Plain::encode(event)));
+            *sum = change(*sum, base::crc32c(&Plain::encode(event)));
         };
         match events.iter().position(|it| it.id == event.id) {
             Some(at) if events[at] <= event => return,

@@ -107,7 +107,7 @@ impl<D: Disk> File<D> {
         let end = offset + bytes.len() as u64;
         self.bytes.store(end, Relaxed);
         self.checksum
-            .store(crc32c::crc32c_append(checksum, bytes), Relaxed);
+            .store(base::crc32c_append(checksum, bytes), Relaxed);
         self.io.disk_bytes.fetch_add(bytes.len() as u64, Relaxed);
         if offset / WRITE_BACK_BYTES != end / WRITE_BACK_BYTES {
             file.drop_cache();

@@ -88,13 +88,13 @@ struct Checked;
 
 impl<'a> Layout<'a, &'a [u8]> for Checked {
     fn put(bytes: &&[u8], out: &mut Vec<u8>) {
-        Plain::put(&crc32c::crc32c(bytes), out);
+        Plain::put(&base::crc32c(bytes), out);
         Plain::put(bytes, out);
     }
 
     fn read(fields: &mut Fields<'a>, name: &'static str) -> Decoded<&'a [u8]> {
         let (crc, bytes): (u32, &[u8]) = (fields.read(name)?, fields.read(name)?);
-        require(bytes, |bytes| crc == crc32c::crc32c(bytes), name)
+        require(bytes, |bytes| crc == base::crc32c(bytes), name)
     }
 }
 

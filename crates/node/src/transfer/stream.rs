@@ -174,7 +174,7 @@ impl<D: Disk> Source<D> {
             self.checked = (start, 0);
         }
         if self.checked.0 == start + first {
-            self.checked = (start + end, crc32c::crc32c_append(self.checked.1, &block));
+            self.checked = (start + end, base::crc32c_append(self.checked.1, &block));
             if end == segment.bytes && self.checked.1 != segment.checksum {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,

@@ -421,7 +421,7 @@ fn a_segment_goes_with_the_last_state_file_and_reader_that_names_it() {
             .image(last)
             .disk
             .contents(&segment_path(&aside, named.id));
-        assert_eq!(crc32c::crc32c(&kept), named.checksum);
+        assert_eq!(base::crc32c(&kept), named.checksum);
     }
 }
 

@@ -43,7 +43,7 @@ impl<D: Disk> SnapshotReader<D> {
         let mut header = [0; HEADER_BYTES as usize];
         file.read_at(&mut header, 0).map_err(io("read"))?;
         let seed = u32_at(&header, 40);
-        if header[..8] != MAGIC || seed != crc32c::crc32c(&header[..40]) {
+        if header[..8] != MAGIC || seed != base::crc32c(&header[..40]) {
             return corrupt(0, "invalid header");
         }
         let found = u32_at(&header, 8);
@@ -60,7 +60,7 @@ impl<D: Disk> SnapshotReader<D> {
         let mut trailer = [0; TRAILER_BYTES as usize];
         file.read_at(&mut trailer, size - TRAILER_BYTES)
             .map_err(io("read"))?;
-        if u32_at(&trailer, 12) != crc32c::crc32c_append(seed, &trailer[..12]) {
+        if u32_at(&trailer, 12) != base::crc32c_append(seed, &trailer[..12]) {
             return corrupt(size - TRAILER_BYTES, "invalid trailer");
         }
         let length = u64_at(&trailer, 0);
@@ -158,7 +158,7 @@ impl<D: Disk> SnapshotReader<D> {
         let number = self.next;
         let length = self.chunk(number)?.len();
         let bytes = &self.buffer[..length];
-        self.crc_so_far = crc32c::crc32c_append(self.crc_so_far, bytes);
+        self.crc_so_far = base::crc32c_append(self.crc_so_far, bytes);
         self.next += 1;
         Ok(Some(bytes))
     }

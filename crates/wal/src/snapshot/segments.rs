@@ -43,7 +43,7 @@ pub(super) fn encode(list: &[SegmentRef], seed: u32) -> Vec<u8> {
         out.extend(segment.checksum.to_le_bytes());
     }
     if !list.is_empty() {
-        out.extend(crc32c::crc32c_append(seed, &out).to_le_bytes());
+        out.extend(base::crc32c_append(seed, &out).to_le_bytes());
     }
     out
 }

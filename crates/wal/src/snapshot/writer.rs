@@ -87,7 +87,7 @@ impl<D: Disk> SnapshotWriter<D> {
     /// [`SnapshotError::NoSpace`], [`SnapshotError::Io`]. Abandon the writer then.
     pub fn write(&mut self, mut bytes: &[u8]) -> Result<(), SnapshotError> {
         self.length += bytes.len() as u64;
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
+        self.crc = base::crc32c_append(self.crc, bytes);
         while !bytes.is_empty() {
             let (now, later) = bytes.split_at(bytes.len().min(CHUNK_BYTES - self.chunk.len()));
             self.chunk.extend_from_slice(now);
@@ -154,7 +154,7 @@ impl<D: Disk> SnapshotWriter<D> {
         };
         let mut trailer = self.length.to_le_bytes().to_vec();
         trailer.extend_from_slice(&self.crc.to_le_bytes());
-        let crc = crc32c::crc32c_append(self.seed, &trailer);
+        let crc = base::crc32c_append(self.seed, &trailer);
         trailer.extend_from_slice(&crc.to_le_bytes());
         let end = [segments::encode(&self.segments, self.crc), trailer].concat();
         self.file.write_at(&end, self.offset).map_err(io("write"))?;

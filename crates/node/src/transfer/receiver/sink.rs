@@ -103,7 +103,7 @@ impl<D: Disk> Sink<D> {
         }
         if let Part::Snapshot(writer, crc) = &mut self.part {
             writer.write(bytes)?;
-            *crc = crc32c::crc32c_append(*crc, bytes);
+            *crc = base::crc32c_append(*crc, bytes);
             self.offset += bytes.len() as u64;
         }
         Ok(())
@@ -120,7 +120,7 @@ impl<D: Disk> Sink<D> {
         let is_readable = files.pinned[&segment.id].read_at(&mut block, *read).is_ok();
         (*read, *crc) = (
             *read + block.len() as u64,
-            crc32c::crc32c_append(*crc, &block),
+            base::crc32c_append(*crc, &block),
         );
         if is_readable && *read < segment.bytes {
             return Ok(());
