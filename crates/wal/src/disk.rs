@@ -1,7 +1,7 @@
 //! The file system interface: the real disk, or in tests an in-memory one with injected power cuts and faults.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::Path;
 
@@ -92,6 +92,18 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// Any I/O error; some of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Writes all of `pieces` back to back from `offset` on. It may change the slices.
+    ///
+    /// # Errors
+    /// Those of [`DiskFile::write_at`].
+    fn write_pieces_at(&self, pieces: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        for piece in pieces {
+            self.write_at(piece, offset)?;
+            offset += piece.len() as u64;
+        }
+        Ok(())
+    }
 
     /// Makes the contents and the length durable.
     ///
@@ -229,6 +241,21 @@ impl DiskFile for File {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_all_at(bytes, offset)
+    }
+
+    fn write_pieces_at(&self, mut pieces: &mut [IoSlice<'_>], mut offset: u64) -> io::Result<()> {
+        // Skips empty pieces, whose write would look like a failure.
+        IoSlice::advance_slices(&mut pieces, 0);
+        while !pieces.is_empty() {
+            match rustix::io::retry_on_intr(|| rustix::io::pwritev(self, pieces, offset))? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                count => {
+                    IoSlice::advance_slices(&mut pieces, count);
+                    offset += count as u64;
+                }
+            }
+        }
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::{Body, Record};
 
 /// A payload of at least this size is written without a copy. A smaller one is cheaper to copy than to write separately.
-const SHARED_BYTES: usize = 128 << 10;
+const SHARED_BYTES: usize = 64 << 10;
 
 /// A sequence of encoded records that shares large payloads with their owners instead of copying them.
 #[derive(Clone, Debug, Default)]

@@ -1,5 +1,6 @@
 //! Segments: the files that hold the blocks.
 
+use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -295,6 +296,30 @@ impl<D: Disk> Segment<D> {
             (bytes, offset) = (rest, offset + piece.len() as u64);
         }
         self.file.write_at(bytes, offset)
+    }
+
+    /// As [`Segment::write`] for the concatenation of `pieces`. A system call covers several of them, so that the page at their boundary
+    /// is written whole: for a partial write to an uncached page, the kernel reads the rest from the disk.
+    pub(crate) fn write_pieces(&self, pieces: &[&[u8]], mut offset: u64) -> std::io::Result<()> {
+        let (mut group, mut end) = (Vec::new(), offset);
+        for mut rest in pieces.iter().copied() {
+            while !rest.is_empty() {
+                let most = match self.space {
+                    Space::Allocated => FILL_BYTES - end as usize % FILL_BYTES,
+                    Space::Written => usize::MAX,
+                };
+                let piece;
+                (piece, rest) = rest.split_at(most.min(rest.len()));
+                group.push(IoSlice::new(piece));
+                end += piece.len() as u64;
+                if piece.len() == most {
+                    self.file.write_pieces_at(&mut group, offset)?;
+                    group.clear();
+                    offset = end;
+                }
+            }
+        }
+        self.file.write_pieces_at(&mut group, offset)
     }
 
     /// Makes what was written to the file durable.

@@ -493,4 +493,20 @@ mod tests {
         bytes.resize((capacity - HEADER_BYTES) as usize, 0);
         assert!(std::fs::read(&segment.path).unwrap()[HEADER_BYTES as usize..] == bytes);
     }
+
+    #[test]
+    fn pieces_are_written_back_to_back_in_either_kind_of_segment() {
+        let bytes: Vec<u8> = (1..=u8::MAX).cycle().take(200_000).collect();
+        // The smallest size gives more pieces than one system call takes.
+        for (capacity, size) in [(0, 7), (0, 70_000), (SIZE, 7), (SIZE, 4096), (SIZE, 70_000)] {
+            let dir = tempfile::tempdir().unwrap();
+            let segment = stock(dir.path()).take(capacity).unwrap().segment;
+            assert_eq!(segment.space == Space::Allocated, capacity > 0);
+            let pieces = Vec::from_iter(bytes.chunks(size).flat_map(|it| [it, &[]]));
+            segment.write_pieces(&pieces, HEADER_BYTES).unwrap();
+            let file = std::fs::read(&segment.path).unwrap();
+            let (written, rest) = file[HEADER_BYTES as usize..].split_at(bytes.len());
+            assert!(written == bytes && rest.iter().all(|it| *it == 0));
+        }
+    }
 }

@@ -338,12 +338,12 @@ impl<D: Disk> Wal<D> {
             // and the writer would wait for that.
             front.resize((pages_end - self.offset) as usize, 0);
         }
-        for piece in [&front[..]].into_iter().chain(others.iter().copied()) {
-            let written = self.current.write(piece, self.offset);
-            self.stock
-                .guard(written.map_err(|e| WalError::io("write", &self.current.path, e)))?;
-            self.offset += piece.len() as u64;
+        let mut written = self.current.write(front, self.offset);
+        if written.is_ok() && !others.is_empty() {
+            written = (self.current).write_pieces(others, self.offset + front.len() as u64);
         }
+        self.stock
+            .guard(written.map_err(|e| WalError::io("write", &self.current.path, e)))?;
         self.offset = end;
         self.end = self.current.position(self.offset);
         self.ledger.note_block(self.end);
