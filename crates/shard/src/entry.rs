@@ -11,6 +11,8 @@
 //! | 0xD1 | a [`cluster_map::Change`], encoded; in the log of shard 0 alone |
 //! | 0xE1 | a [`CheckEntry`] |
 
+use std::iter::empty;
+
 use base::layout::Versioned;
 use base::{NodeId, ReplicaId, Timestamp};
 use bytes::Bytes;
@@ -21,6 +23,7 @@ use raft::eraftpb::{ConfChange, ConfChangeType, Entry, EntryType};
 
 use crate::check::CheckEntry;
 use crate::origins::Origins;
+use crate::request::Request;
 
 const MEMBERS: u8 = 0xC1;
 const META: u8 = 0xD1;
@@ -235,6 +238,22 @@ pub(crate) fn batch<'w>(
     header.encode(&mut data);
     writes.for_each(|writes| data.extend_from_slice(writes));
     data
+}
+
+/// As [`batch`], for the writes of `requests`. A single large request hands over its buffer, and then shares the payload.
+pub(crate) fn batch_of_requests(
+    origins: &[u8],
+    header: BatchHeader,
+    requests: &mut [Request],
+) -> Bytes {
+    if let [Request { commands, .. }] = requests
+        && commands.can_become_entry()
+        && let Some(data) = (commands.writes).become_entry(&batch(origins, header, empty()))
+    {
+        return data;
+    }
+    let writes = requests.iter().map(|request| &request.commands.writes[..]);
+    batch(origins, header, writes).into()
 }
 
 #[cfg(test)]

@@ -120,13 +120,14 @@ impl InFlight {
     pub(crate) fn propose(
         &mut self,
         raft: &mut RaftNode,
-        data: Vec<u8>,
+        data: impl Into<Bytes>,
         mut waiting: Waiting,
         effects: &mut Effects,
     ) -> bool {
+        let data = data.into();
         let size = data.len();
         // Raft drops proposals during a leadership transfer, without appending anything.
-        if !raft.is_leader() || raft.propose(Vec::new(), data).is_err() {
+        if !raft.is_leader() || raft.propose_payload(data).is_err() {
             waiting.refuse(raft.not_leader(), effects);
             return false;
         }

@@ -5,7 +5,9 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use base::{Format, NodeId, ReplicaId};
+use bytes::Bytes;
 use cluster_map::{Member, Membership, Role};
+use raft::eraftpb::{Entry, Message, MessageType};
 use raft::{NO_LIMIT, RawNode, StateRole};
 use wal::{Body, Record};
 
@@ -87,6 +89,21 @@ impl RaftNode {
             transferred_in: 0,
             routes: BTreeMap::new(),
         }
+    }
+
+    /// As [`RawNode::propose`], for a payload that others share.
+    pub(crate) fn propose_payload(&mut self, data: Bytes) -> raft::Result<()> {
+        let entry = Entry {
+            data,
+            ..Entry::default()
+        };
+        let mut message = Message {
+            from: self.raft.id,
+            entries: vec![entry].into(),
+            ..Message::default()
+        };
+        message.set_msg_type(MessageType::MsgPropose);
+        self.raft.step(message)
     }
 
     pub(crate) fn config(&self) -> &Config {

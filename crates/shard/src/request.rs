@@ -1,6 +1,7 @@
 //! The requests that a session sends to a shard, and their responses.
 
 mod encoding;
+mod writes;
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use engine::{Command, Flags, Reply, ScriptObserver, growth, pinned, returned};
 use keyspace::{Keyspace, Lookups, ShardState, tier};
 
 pub use self::encoding::CommandsError;
+use self::writes::Writes;
 use crate::{Confirmation, Priority};
 
 /// Identifies a request. The driver chooses it, and uses it to find the waiting session.
@@ -269,56 +271,6 @@ impl DerefMut for Commands {
     }
 }
 
-/// Encoded writes. They are kept until the request is answered, because it may have to be sent to another leader.
-#[derive(Clone, Debug)]
-pub(crate) enum Writes {
-    Own(Vec<u8>),
-    /// A part of the log entry that holds them; boxed, so that the type is no larger than a `Vec`.
-    Shared(Box<Bytes>),
-}
-
-impl Default for Writes {
-    fn default() -> Writes {
-        Writes::Own(Vec::new())
-    }
-}
-
-impl Deref for Writes {
-    type Target = [u8];
-
-    #[inline]
-    fn deref(&self) -> &[u8] {
-        match self {
-            Writes::Own(bytes) => bytes,
-            Writes::Shared(bytes) => bytes,
-        }
-    }
-}
-
-impl Writes {
-    /// Frees these bytes, and refers to the equal bytes `same` instead.
-    pub(crate) fn share(&mut self, same: Bytes) {
-        debug_assert!(**self == *same);
-        *self = Writes::Shared(Box::new(same));
-    }
-
-    #[inline]
-    fn to_mut(&mut self) -> &mut Vec<u8> {
-        if let Writes::Shared(_) = self {
-            self.unshare();
-        }
-        match self {
-            Writes::Own(bytes) => bytes,
-            Writes::Shared(_) => unreachable!("they were copied"),
-        }
-    }
-
-    #[cold]
-    fn unshare(&mut self) {
-        *self = Writes::Own(self.to_vec());
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Write,
@@ -367,7 +319,7 @@ impl Commands {
         it.grows |= may_grow(command, args);
         it.amplifies |= may_amplify(command, args);
         let (access, out) = if command.handler.is_write() {
-            (Access::Write, it.writes.to_mut())
+            (Access::Write, it.writes.for_append(args))
         } else {
             (Access::Read, &mut it.reads)
         };
@@ -443,7 +395,7 @@ impl Commands {
     pub fn prepend(&mut self, command: &Command) {
         let mut write = Vec::new();
         engine::log::encode(&mut write, command.id, Db::default(), &[]);
-        self.writes.to_mut().splice(..0, write);
+        self.writes.prepend(write);
         self.order.insert(0, Access::Write);
     }
 
@@ -475,7 +427,7 @@ impl Commands {
             Db::default(),
             &[&self.count_writes().to_le_bytes(), &self.reads],
         );
-        self.writes.to_mut().splice(..0, guard);
+        self.writes.prepend(guard);
         self.order.insert(0, Access::Write);
         true
     }
@@ -737,6 +689,11 @@ impl Commands {
         !self.writes.is_empty()
     }
 
+    /// Whether the writes are large, and an entry that holds no other request can take over their buffer instead of copying it.
+    pub fn can_become_entry(&self) -> bool {
+        matches!(self.writes, Writes::Indented(_))
+    }
+
     /// The encoded commands, if none of them writes.
     pub fn as_reads(&self) -> Option<&[u8]> {
         (!self.has_writes()).then_some(&self.reads)
@@ -801,13 +758,16 @@ impl Commands {
     pub fn clear(&mut self) {
         const KEPT_BYTES: usize = 64 << 10;
         let it = &mut **self;
-        if let Writes::Shared(_) = it.writes {
-            it.writes = Writes::default();
+        let clear = |buffer: &mut Vec<u8>| match buffer.capacity() > KEPT_BYTES {
+            // Shrinking would copy the discarded content.
+            true => *buffer = Vec::with_capacity(KEPT_BYTES),
+            false => buffer.clear(),
+        };
+        match &mut it.writes {
+            Writes::Own(bytes) => clear(bytes),
+            other => *other = Writes::default(),
         }
-        for buffer in [it.writes.to_mut(), &mut it.reads] {
-            buffer.clear();
-            buffer.shrink_to(KEPT_BYTES);
-        }
+        clear(&mut it.reads);
         it.grows = false;
         it.amplifies = false;
         it.order.clear();

@@ -38,6 +38,15 @@ fn end_of_entry(writes: &[Request], waits: &Waits) -> Option<usize> {
     })
 }
 
+/// The same for a shard with one replica, where a request that [can become an entry](shard::Commands::can_become_entry) gets its own. With
+/// more replicas, that would only move the copy into the messages.
+fn end_of_sole_entry(writes: &[Request], waits: &Waits) -> Option<usize> {
+    let is_boundary = |pair: &[Request; 2]| {
+        pair.iter().any(|it| it.commands.can_become_entry()) && !waits.has(pair[1].ticket)
+    };
+    Some(writes.array_windows().position(is_boundary)? + 1)
+}
+
 fn only_reads(request: &Request) -> bool {
     !request.commands.has_writes()
 }
@@ -289,8 +298,12 @@ impl Turn {
         let origin = |ticket| self.remotes.origin(ticket);
         // A burst (writes that take most of the node's free memory: see `memory`) is not split, because its budget is meant for one
         // entry.
-        if size > ENTRY_BYTES && shard.membership().members().len() > 1 && !is_burst {
-            while let Some(end) = end_of_entry(&writes, &self.waits) {
+        if size > ENTRY_BYTES && !is_burst {
+            let end_of_first = match shard.membership().members().len() {
+                1 => end_of_sole_entry,
+                _ => end_of_entry,
+            };
+            while let Some(end) = end_of_first(&writes, &self.waits) {
                 let (first, seed) = (writes.drain(..end).collect(), cx.env.draw());
                 shard.propose_within(budget, now, seed, first, origin, effects);
             }

@@ -85,7 +85,7 @@ impl Shard {
         budget: Budget,
         now: Moment,
         seed: u64,
-        requests: Vec<Request>,
+        mut requests: Vec<Request>,
         origin: impl Fn(Ticket) -> Option<Origin>,
         effects: &mut Effects,
     ) {
@@ -99,8 +99,8 @@ impl Shard {
             self.raft.set_now(now.monotonic);
         }
         let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
-        let writes = requests.iter().map(|request| &request.commands.writes[..]);
-        let data = batch(&origins, self.header(now, seed, budget), writes);
+        let header = self.header(now, seed, budget);
+        let data = entry::batch_of_requests(&origins, header, &mut requests);
         if self
             .in_flight
             .propose(&mut self.raft, data, Waiting::Requests(requests), effects)

@@ -79,8 +79,8 @@ fn reads_do_not_wait_with_the_writes() {
 }
 
 #[test]
-fn large_writes_are_replicated_in_several_entries_and_keep_their_order() {
-    for (nodes, entries) in [(3, 3), (1, 1)] {
+fn large_writes_are_logged_in_several_entries_and_keep_their_order() {
+    for (nodes, entries) in [(3, 3), (1, 14)] {
         let (mut world, leader) = World::led(nodes, nodes);
         let (before, value) = (last_index(&world, leader), "v".repeat(100_000));
         let tickets = [(); 14].map(|()| world.ask(leader, &[&["rpush", "k", &value]]));
