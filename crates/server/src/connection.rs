@@ -519,15 +519,22 @@ impl Serving<'_, '_, '_> {
     }
 
     /// Consumes `bytes` of input, and returns a buffer that holds them, with their offset in it. The caller keeps the buffer until the
-    /// commands are answered. It is the input buffer itself if that is small and holds nothing more; otherwise it is a copy of at most the
-    /// first [`REQUEST_COPY_BYTES`].
+    /// commands are answered. It is the input buffer itself if that is small and the rest of the input is cheaper to move; otherwise it is
+    /// a copy of at most the first [`REQUEST_COPY_BYTES`].
     fn take_request(&mut self, bytes: usize) -> (Vec<u8>, usize) {
         let from = self.consumed_bytes;
         if from + bytes == self.input.len() && self.input.capacity() <= KEPT_BYTES {
             self.consumed_bytes = 0;
             return (std::mem::take(&mut self.input), from);
         }
-        let mut kept = self.server.buffers.take();
+        let (mut kept, rest) = (self.server.buffers.take(), &self.input[from + bytes..]);
+        // The rest is usually the start of a command, which `compact` would move anyway.
+        if rest.len() <= bytes && self.input.capacity() <= KEPT_BYTES {
+            kept.extend_from_slice(rest);
+            self.input.truncate(from + bytes);
+            self.consumed_bytes = 0;
+            return (std::mem::replace(&mut self.input, kept), from);
+        }
         kept.extend_from_slice(&self.input[from..][..bytes.min(REQUEST_COPY_BYTES)]);
         self.consume(bytes);
         (kept, 0)

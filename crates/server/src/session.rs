@@ -414,9 +414,11 @@ impl Session {
         let bytes = batch.reply_bytes();
         let is_large = bytes >= HELD_BYTES;
         // Reserve the exact size: while a buffer grows by doubling, its old and new allocations together can take three times the size of
-        // the replies.
-        if is_large && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes()) {
-            output.reserve_exact(bytes + FLUSH_BYTES);
+        // the replies, and each step copies them.
+        if bytes > FLUSH_BYTES
+            && (self.replies.are_kept || bytes <= self.shared.output_limit_bytes())
+        {
+            output.reserve_exact(bytes + FLUSH_BYTES.min(bytes / 8));
         }
         let replies = self.state.complete(batch);
         let request = match replies.returned {
