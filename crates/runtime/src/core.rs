@@ -71,6 +71,12 @@ impl Core {
         })
     }
 
+    /// Creates the *side core*, whose index is [`Store::cores`]. It lets a thread that must never wait for the disk run reads. It takes no
+    /// turns: the other cores run its requests, and post the responses back. A store has at most one.
+    pub fn side(store: Arc<Store>) -> Rc<Core> {
+        Core::new(store.cores(), store)
+    }
+
     /// The index of this core.
     pub fn index(&self) -> usize {
         self.index
@@ -149,6 +155,9 @@ impl Core {
 
     #[inline(always)]
     fn request_turn(&self, shard: usize) {
+        if self.index == self.store.cores() {
+            return self.store.post_turn(shard);
+        }
         let mut queued = self.queued.borrow_mut();
         if !queued.contains(&shard) {
             queued.push(shard);
@@ -228,7 +237,7 @@ impl Core {
             if core == self.index {
                 self.complete(response);
             } else {
-                elsewhere.resize_with(self.store.cores(), Vec::new);
+                elsewhere.resize_with(self.store.cores() + 1, Vec::new);
                 elsewhere[core].push(response);
             }
         }

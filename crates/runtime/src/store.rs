@@ -75,6 +75,7 @@ pub struct Config {
 pub struct Store {
     config: Config,
     clock: SystemClock,
+    /// One for each core, and the last for the [side core](crate::Core::side).
     mailboxes: Vec<Mailbox>,
     readers: Arc<Readers>,
     /// The number of cores, counted from the first, that serve clients. They are awake anyway, so they also run the turns.
@@ -142,7 +143,7 @@ impl Store {
             readers: Store::readers(store.clone()),
             active_cores: AtomicUsize::new(1),
             is_stopping: AtomicBool::new(false),
-            mailboxes: (0..config.cores).map(|_| Mailbox::default()).collect(),
+            mailboxes: (0..=config.cores).map(|_| Mailbox::default()).collect(),
             system_memory: crate::SystemMemory::detect(config.cores).into(),
             config,
             clock: SystemClock,
@@ -174,7 +175,7 @@ impl Store {
 
     /// The number of cores.
     pub fn cores(&self) -> usize {
-        self.mailboxes.len()
+        self.config.cores
     }
 
     /// Sets the number of cores, counted from the first, that serve clients and run turns.

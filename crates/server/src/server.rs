@@ -19,6 +19,8 @@ use crate::shared::{Config, Shared};
 pub struct Server {
     shared: Arc<Shared>,
     logins: Arc<local::Logins>,
+    /// For the [side core](Server::start_side_core).
+    side_logins: Arc<local::Logins>,
 }
 
 impl Server {
@@ -29,8 +31,11 @@ impl Server {
         shared.store().set_answerer(move |message| {
             (answerer.upgrade()).map_or_else(Vec::new, |shared| messages::answer(message, &shared))
         });
-        let logins = Arc::default();
-        Server { shared, logins }
+        Server {
+            shared,
+            logins: Arc::default(),
+            side_logins: Arc::default(),
+        }
     }
 
     pub(crate) fn shared(&self) -> &Arc<Shared> {

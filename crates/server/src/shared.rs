@@ -450,6 +450,11 @@ impl CoreServer {
         })
     }
 
+    /// That of the [side core](Core::side).
+    pub(crate) fn side(shared: &Arc<Shared>) -> Rc<CoreServer> {
+        CoreServer::new(Core::side(Arc::clone(&shared.store)), shared)
+    }
+
     /// Publishes messages on all nodes, and returns the number of receivers of each.
     pub(crate) async fn publish(&self, publications: &Publications) -> Counts {
         let (path, pubsub) = (self.shared.message_path(), &self.shared.pubsub);

@@ -196,10 +196,14 @@ async fn respond(
     if replies.len() < LARGE_REPLY_BYTES {
         return encode(replies.into(), encoding);
     }
+    let (length, is_short) = (replies.len(), replies.len() <= reply::SHORT_BYTES);
     let replies = Bytes::from_owner(Unsent {
-        _share: reserve_reply(app, replies.len(), has_written)?,
+        _share: reserve_reply(app, length + reply::kept_text_bytes(length), has_written)?,
         bytes: replies,
     });
+    if is_short {
+        return encode(replies, encoding);
+    }
     // On another thread, so that probes do not wait.
     let encoded = tokio::task::spawn_blocking(move || encode(replies, encoding));
     encoded.await.expect("a panic ends the process")

@@ -1,4 +1,5 @@
-//! The HTTP side of a node. It runs on a thread of its own, so that probes are answered however busy the cores are.
+//! The HTTP side of a node. It runs on a thread of its own, so that probes are answered however busy the cores are. That thread
+//! also runs single reads of one key, as the server's side core.
 //!
 //! A request for data passes through:
 //! 1. `listener`: TLS, and the limits on connections and headers;
@@ -32,6 +33,7 @@ use axum::routing::{any, get, post};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use server::Server;
+use tokio::runtime::{LocalOptions, LocalRuntime};
 use tokio::sync::{Semaphore, watch};
 
 use history::Dashboard;
@@ -104,16 +106,6 @@ pub fn start(
     let (bound, facts) = (bound.collect::<io::Result<Vec<_>>>()?, server.facts());
     let own = Dashboard::new(&facts.node_name, &facts.peer_address, &bound, config.tls);
     history.announce(own);
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .thread_name("http-worker")
-        .max_blocking_threads(1)
-        .build()?;
-    let listeners = {
-        let _entered = runtime.enter();
-        let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
-        listeners.collect::<io::Result<_>>()?
-    };
     let app = Arc::new(App {
         requests: Arc::new(Semaphore::new(config.max_connections * 3 / 4)),
         body_bytes: Semaphore::new(api::ALL_BODIES_BYTES),
@@ -124,11 +116,36 @@ pub fn start(
         config,
         server,
     });
-    let serve = move || runtime.block_on(listener::run(listeners, routes(&app), app));
+    let (report, started) = std::sync::mpsc::sync_channel(1);
+    let serve = move || match new_runtime(listeners) {
+        Ok((runtime, listeners)) => runtime.block_on(async {
+            app.server.start_side_core();
+            drop(report.send(Ok(())));
+            listener::run(listeners, routes(&app), app).await;
+        }),
+        Err(error) => drop(report.send(Err(error))),
+    };
     std::thread::Builder::new()
         .name("http".into())
         .spawn(serve)?;
-    Ok(())
+    started.recv().expect("a panic ends the process")
+}
+
+/// Creates the runtime of the calling thread, and registers the listeners with it.
+fn new_runtime(
+    listeners: Vec<TcpListener>,
+) -> io::Result<(LocalRuntime, Vec<tokio::net::TcpListener>)> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .thread_name("http-worker")
+        .max_blocking_threads(1)
+        .build_local(LocalOptions::default())?;
+    let listeners = {
+        let _entered = runtime.enter();
+        let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
+        listeners.collect::<io::Result<_>>()?
+    };
+    Ok((runtime, listeners))
 }
 
 /// A new path outside `/dashboard/` must also be listed in [`is_routed`].

@@ -2,6 +2,9 @@
 //!
 //! Each runs an ordinary [`Session`] on the first core, so it gets the same ACL checks, order, statistics and slow log as a
 //! connection. Dropping it is a hang-up. `maxclients` does not refuse it: its front end has its own limit.
+//!
+//! A client that only reads one key runs on the [side core](runtime::Core::side) instead, which is its front end's own thread. Two thread switches
+//! would cost more than the read.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -12,12 +15,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordinator::refusals;
-use engine::Reply;
+use engine::cross::runs_script;
+use engine::{Flags, Reply};
 use resp::{Limits, Parser};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Server;
+use super::listener::start_turns;
 use crate::clients::Client;
 use crate::session::handlers::authenticate;
 use crate::session::{Deferred, Session, Step};
@@ -115,6 +120,7 @@ impl LocalClient {
 #[must_use = "its credentials are not checked yet"]
 pub struct LocalLogin<'s> {
     logins: &'s Logins,
+    side_logins: &'s Logins,
     login: Login,
 }
 
@@ -163,10 +169,14 @@ impl LocalLogin<'_> {
     /// # Errors
     /// Those of [`LocalLogin::open`]. Nothing has run then.
     pub async fn call_once(
-        self,
+        mut self,
         commands: Vec<u8>,
         limits: CallLimits,
     ) -> Result<(Output, bool), &'static str> {
+        // The first core closes its queue at shutdown.
+        if reads_one_key(&commands) && !self.logins.0.is_closed() {
+            self.logins = self.side_logins;
+        }
         let (outcome, output) = oneshot::channel();
         let purpose = Purpose::CallOnce((commands, limits), Unstarted(Some(outcome)));
         self.send(purpose).await?;
@@ -179,7 +189,24 @@ impl LocalLogin<'_> {
     }
 }
 
-/// The queue of new local clients for the first core.
+/// Whether `commands` are a single read of one key. Such a read is short or becomes a job, so it cannot stall the thread that runs it.
+fn reads_one_key(commands: &[u8]) -> bool {
+    let mut args = Vec::new();
+    if Parser::new().parse_short(commands, &Limits::default(), &mut args) != Some(commands.len()) {
+        return false;
+    }
+    engine::by_name(args[0]).is_some_and(|command| {
+        let spec = &command.spec;
+        !command.handler.is_write()
+            && !spec.flags.contains(Flags::BLOCKING)
+            && !runs_script(spec)
+            && spec.subcommands.is_empty()
+            && spec.arity_matches(args.len())
+            && spec.key_positions(&args).count() == 1
+    })
+}
+
+/// The queue of new local clients for one core.
 pub(crate) struct Logins(
     mpsc::Sender<(Login, Purpose)>,
     Mutex<Option<mpsc::Receiver<(Login, Purpose)>>>,
@@ -213,8 +240,19 @@ impl Server {
             local_address,
             credentials,
         };
-        let logins = &*self.logins;
-        Ok(LocalLogin { logins, login })
+        Ok(LocalLogin {
+            logins: &self.logins,
+            side_logins: &self.side_logins,
+            login,
+        })
+    }
+
+    /// Makes the calling thread the [side core](runtime::Core::side). It must be called once, inside a local runtime, for
+    /// [`LocalLogin::call_once`] to work.
+    pub fn start_side_core(&self) {
+        let core = CoreServer::side(&self.shared);
+        start_turns(&core.core);
+        tokio::task::spawn_local(accept(core, Arc::clone(&self.side_logins)));
     }
 }
 
@@ -540,7 +578,10 @@ async fn run(
                 input = &input[length..];
             }
         }
-        replies.append(&mut output);
+        match replies.is_empty() {
+            true => std::mem::swap(&mut replies, &mut output),
+            false => replies.append(&mut output),
+        }
         if input.is_empty() {
             session.state.fence.lower();
             return Ok(replies);
@@ -552,6 +593,33 @@ async fn run(
 mod tests {
     use super::*;
 
+    #[test]
+    fn only_a_single_read_of_one_key_runs_on_the_side_core() {
+        let is_aside = |calls: &str| {
+            let mut commands = Vec::new();
+            for call in calls.split(';') {
+                let args = Vec::from_iter(call.split(' ').map(str::as_bytes));
+                resp::client::request(&mut commands, &args);
+            }
+            reads_one_key(&commands)
+        };
+        for calls in ["GET a", "hgetall a", "MGET a"] {
+            assert!(is_aside(calls), "{calls}");
+        }
+        let others = [
+            "SET a 1",
+            "GET",
+            "GET a;GET a",
+            "SINTER a b",
+            "KEYS *",
+            "INFO",
+        ];
+        let slow = ["XREAD BLOCK 0 STREAMS a 0", "EVAL_RO return 1 a"];
+        for calls in others.into_iter().chain(slow) {
+            assert!(!is_aside(calls), "{calls}");
+        }
+    }
+
     #[tokio::test]
     async fn a_call_that_is_queued_at_shutdown_is_known_not_to_have_run() {
         let logins = Logins::default();
@@ -559,6 +627,7 @@ mod tests {
         let address = ([127, 0, 0, 1], 1).into();
         let login = LocalLogin {
             logins: &logins,
+            side_logins: &logins,
             login: Login {
                 address,
                 local_address: address,

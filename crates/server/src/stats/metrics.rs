@@ -37,7 +37,7 @@ impl Metrics {
         Metrics {
             store: Arc::clone(store),
             clients: Arc::clone(clients),
-            cores: (0..store.cores()).map(|_| Arc::default()).collect(),
+            cores: (0..=store.cores()).map(|_| Arc::default()).collect(),
             script_calls: Mutex::default(),
             usage: super::workload::NodeUsage::default(),
             at_reset: Mutex::default(),

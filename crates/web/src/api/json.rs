@@ -1,4 +1,4 @@
-//! Converts RESP2 replies to JSON in pieces. The whole text can be six times as long as the replies, so it never exists at once.
+//! Converts RESP2 replies to JSON in pieces. The whole text can be six times as long as the replies, so a long one never exists at once.
 
 use std::ops::Range;
 
@@ -50,18 +50,7 @@ impl Iterator for Pieces {
         let rest_bytes =
             self.replies.len() - self.at + self.string.as_ref().map_or(0, |it| it.0.len());
         let mut out = Vec::with_capacity(rest_bytes.min(PIECE_BYTES) + 32);
-        while !self.is_done && out.len() < PIECE_BYTES {
-            match self.string.take() {
-                Some((rest, form)) => self.continue_string(rest, form, &mut out),
-                None => {
-                    if let Err(unfit) = self.begin_value(&mut out) {
-                        self.is_done = true;
-                        return Some(Err(unfit));
-                    }
-                }
-            }
-        }
-        (!out.is_empty()).then_some(Ok(out))
+        Some(self.append(&mut out).map(|()| out))
     }
 }
 
@@ -76,6 +65,22 @@ impl Pieces {
             string: None,
             is_done: false,
         }
+    }
+
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Appends the next piece, if there is one.
+    pub(super) fn append(&mut self, out: &mut Vec<u8>) -> Result<(), Unfit> {
+        let end = out.len() + PIECE_BYTES;
+        while !self.is_done && out.len() < end {
+            match self.string.take() {
+                Some((rest, form)) => self.continue_string(rest, form, out),
+                None => self.begin_value(out).inspect_err(|_| self.is_done = true)?,
+            }
+        }
+        Ok(())
     }
 
     fn begin_value(&mut self, out: &mut Vec<u8>) -> Result<(), Unfit> {
@@ -113,6 +118,7 @@ impl Pieces {
             Kind::Line | Kind::Bulk => {
                 let form = match self.encodes && !is_error && !is_ok {
                     true => Form::Base64,
+                    false if frame.content.is_ascii() => Form::Text,
                     false if str::from_utf8(frame.content).is_ok() => Form::Text,
                     false => Form::Object,
                 };
@@ -141,9 +147,10 @@ impl Pieces {
     fn continue_string(&mut self, rest: Range<usize>, form: Form, out: &mut Vec<u8>) {
         let mut part = &self.replies[rest.start..rest.end.min(rest.start + PIECE_BYTES)];
         if form == Form::Text {
-            // The cut may be inside a character.
-            let len = str::from_utf8(part).map_or_else(|error| error.valid_up_to(), str::len);
-            part = &part[..len];
+            // The cut must not be before a continuation byte. A line break follows the last character.
+            while self.replies[rest.start + part.len()] & 0xc0 == 0x80 {
+                part = &part[..part.len() - 1];
+            }
             escape(part, out);
         } else {
             out.extend_from_slice(BASE64_STANDARD.encode(part).as_bytes());

@@ -12,6 +12,17 @@ use resp::client::{Frame, Kind};
 use super::json::{Pieces, Unfit};
 use crate::failure::Failure;
 
+/// Replies of up to this size take at most about a millisecond to convert.
+pub(super) const SHORT_BYTES: usize = 512 << 10;
+
+/// The most JSON that is kept at once for replies of that size, beyond a piece.
+pub(super) fn kept_text_bytes(reply_bytes: usize) -> usize {
+    match reply_bytes <= SHORT_BYTES {
+        true => 2 * reply_bytes,
+        false => 0,
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Encoding {
     /// JSON, with `{"base64": ...}` for a string that is not UTF-8, as in requests.
@@ -98,20 +109,24 @@ fn unconverted(problem: impl Display) -> Failure {
     ))
 }
 
-/// JSON of several pieces is made twice: for its length, and again as the client reads it.
+/// JSON that is too long to [keep](kept_text_bytes) is made twice: for its length, and again as the client reads it.
 fn respond(replies: Bytes, is_list: bool, encoding: Encoding) -> Result<Response, Failure> {
     if encoding == Encoding::Resp {
         let head = [(header::CONTENT_TYPE, "application/octet-stream")];
         return Ok((head, replies).into_response());
     }
     let pieces = Pieces::new(replies.clone(), is_list, encoding == Encoding::Base64);
-    let (mut length, mut last) = (0, Vec::new());
-    for piece in pieces.clone() {
-        last = piece.map_err(|unfit| match unfit {
+    let (mut first_pass, kept_bytes) = (pieces.clone(), kept_text_bytes(replies.len()));
+    let (mut dropped, mut text) = (0, Vec::with_capacity(kept_bytes / 2 + 32));
+    while !first_pass.is_done() {
+        if text.len() > kept_bytes || dropped > 0 {
+            dropped += text.len();
+            text.clear();
+        }
+        first_pass.append(&mut text).map_err(|unfit| match unfit {
             Unfit::Incomplete => unconverted(INCOMPLETE),
             Unfit::Invalid(error) => unconverted(error),
         })?;
-        length += last.len();
     }
     let head = [(header::CONTENT_TYPE, "application/json")];
     let unsent = move |text| {
@@ -120,9 +135,10 @@ fn respond(replies: Bytes, is_list: bool, encoding: Encoding) -> Result<Response
             _replies: replies.clone(),
         })
     };
-    if last.len() == length {
-        return Ok((head, unsent(last)).into_response());
+    if dropped == 0 {
+        return Ok((head, unsent(text)).into_response());
     }
+    let length = dropped + text.len();
     let pieces = pieces
         .flatten()
         .map(unsent)
