@@ -16,6 +16,7 @@ use engine::blocking::Wait;
 use engine::cold_reads::{known_effort, read_ahead, try_read};
 use engine::import::{IMPORT, IMPORTED};
 use engine::messages::{Published, QUEUED};
+use engine::returned::returns_string;
 use engine::split::{self, Part, Route};
 use engine::transaction::{EXEC, WATCH};
 use engine::watch::Question;
@@ -41,6 +42,8 @@ use crate::session::transaction::{LocalCall, Transaction};
 
 /// A batch of this size takes no further commands.
 const BATCH_BYTES: usize = 1 << 20;
+/// Nor does a batch whose writes are expected to return strings of this size. All its replies are in memory at once, and then copied.
+const RETURNED_BYTES: usize = 2 << 20;
 
 type Read = for<'k> fn(&'k ShardState, &[&[u8]], ReadContext) -> Reply<'k>;
 
@@ -81,6 +84,8 @@ pub struct Round<'h, R: Replicas, M> {
     commands_max: Option<usize>,
     /// The estimated cost of the local reads so far.
     effort: usize,
+    /// The current size of the strings that the batch's writes return.
+    returned_bytes: usize,
     validate: fn(&View<'h, R>) -> bool,
 }
 
@@ -115,6 +120,7 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
             has_read_script: false,
             commands_max: None,
             effort: 0,
+            returned_bytes: 0,
             validate,
         }
     }
@@ -370,7 +376,23 @@ impl<'h, R: Replicas, M> Round<'h, R, M> {
         if alone && matches!(taken, Taken::Batched) {
             self.batch.is_long_read = true;
         }
+        if returns_string(command, args) && matches!(taken, Taken::Batched) {
+            self.note_returned(session.db, args[1]);
+        }
         taken
+    }
+
+    /// Counts the string at `key` towards [`RETURNED_BYTES`], if this node has a replica of it.
+    #[inline(never)]
+    fn note_returned(&mut self, db: Db, key: &[u8]) {
+        let shard = match self.shards {
+            1 => META,
+            _ => self.slots.owner_of_key(key),
+        };
+        let view = self.replicas.read(shard, Freshness::Estimate);
+        let bytes = view.and_then(|view| view.entry(db, key)?.string_len());
+        self.returned_bytes += bytes.unwrap_or(0);
+        self.sealed |= self.returned_bytes >= RETURNED_BYTES;
     }
 
     /// Whether the command goes to the batch's pipeline whichever shards it needs. Routing it here would be wasted, since the pipeline does

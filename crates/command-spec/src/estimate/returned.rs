@@ -71,8 +71,9 @@ pub fn of_elements(keyspace: &Keyspace, entry: Entry<'_>, count: usize) -> usize
     count.min(len) * (entry.data_bytes().div_ceil(len) + parts * ELEMENT_BYTES)
 }
 
+/// Whether the call is a write that returns the string at its first argument.
 #[inline]
-fn returns_string(command: &Command, args: &[&[u8]]) -> bool {
+pub fn returns_string(command: &Command, args: &[&[u8]]) -> bool {
     match command.spec.returns {
         Returns::StringIfAsked => args[3..].iter().any(|arg| is(arg, "get")),
         returns => returns == Returns::String,
