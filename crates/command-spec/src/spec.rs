@@ -91,6 +91,8 @@ pub struct Spec {
     pub waits: ByCall<Option<Awaited>>,
     /// The condition under which a write changes nothing, if that is common and cheap to check.
     pub no_op: ByCall<Option<NoOp>>,
+    /// The position of an argument, if the call does the same as `DEL` of its key while that holds an equal string, or is absent.
+    pub removes_if_equal: ByCall<Option<usize>>,
     /// How a cross-shard transaction runs the command on a large value without copying the value.
     pub shortcut: Shortcut,
     /// Whether a call sets a TTL relative to the current time.
@@ -139,6 +141,7 @@ impl Spec {
         key_flags: None,
         waits: |_| None,
         no_op: |_| None,
+        removes_if_equal: |_| None,
         shortcut: Shortcut::None,
         has_relative_ttl: |_| false,
         is_audited: None,

@@ -13,6 +13,7 @@
 //! | module | holds |
 //! | --- | --- |
 //! | `pops` | calls whose reply is the only copy of the data that they remove |
+//! | `removals` | conditional removals that are logged without their values |
 //! | `log` | log entries |
 //! | `no_op` | writes that need no entry |
 //! | `local_reads` | reads outside the log |
@@ -49,6 +50,7 @@ pub mod no_op;
 pub mod permission;
 pub mod pinned;
 pub mod pops;
+pub mod removals;
 mod scripts;
 pub mod searching;
 pub mod split;

@@ -36,6 +36,7 @@ const DELEX: Spec = Spec {
         _ => KeyFlags::RM.with(KeyFlags::DELETE),
     }),
     loads: Loads::If(|args| args.len() > 2),
+    removes_if_equal: |args| matches!(args, [_, _, option, _] if is(option, "ifeq")).then_some(3),
     ..COMPARED
 };
 
@@ -58,6 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "9.0.0",
         summary: "Removes a key if it holds the given string; from Valkey.",
         syntax: "key compared-value",
+        removes_if_equal: |_| Some(2),
         ..COMPARED
     }
     .command(352, writes!(delifeq)),

@@ -298,6 +298,18 @@ impl Turn {
         let origin = |ticket| self.remotes.origin(ticket);
         // A burst (writes that take most of the node's free memory: see `memory`) is not split, because its budget is meant for one
         // entry.
+        if !is_burst
+            && shard.may_propose_removals(&writes)
+            && !writes.iter().any(|it| self.waits.has(it.ticket))
+        {
+            let header = (budget, now, cx.env.draw());
+            cx.env.read_keyspace(|state| {
+                shard.propose_removals(header, state, &mut writes, origin, effects);
+            });
+            if writes.is_empty() {
+                return;
+            }
+        }
         if size > ENTRY_BYTES && !is_burst {
             let end_of_first = match shard.membership().members().len() {
                 1 => end_of_sole_entry,

@@ -2,8 +2,10 @@
 //! transfers.
 
 use base::{Feature, Format, Moment, NodeId, ReplicaId};
+use bytes::Bytes;
 use cluster_map::{Change, SlowNodes};
 use engine::log::BatchHeader;
+use engine::removals;
 use keyspace::{Budget, ShardState};
 
 use super::Shard;
@@ -11,11 +13,14 @@ use crate::check::CheckRequest;
 use crate::disks::Priority;
 use crate::effects::Effects;
 use crate::entry::{self, MemberChange, batch};
-use crate::in_flight::Waiting;
+use crate::in_flight::{SHARED_BYTES, Waiting};
 use crate::origins::{Origin, Origins};
 use crate::peers::{ChangeRefused, Progress};
 use crate::raft_node::RaftNode;
 use crate::request::{Commands, Request, Ticket};
+
+/// From this average size on, logging a conditional removal costs more than comparing its value in advance.
+const COMPARED_BYTES: usize = 1 << 10;
 
 impl Shard {
     /// Proposes entries in `format` from now on. All nodes must support it.
@@ -89,6 +94,54 @@ impl Shard {
         origin: impl Fn(Ticket) -> Option<Origin>,
         effects: &mut Effects,
     ) {
+        let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
+        let header = self.header(now, seed, budget);
+        let data = entry::batch_of_requests(&origins, header, &mut requests);
+        self.propose_entry(now, data, requests, effects);
+    }
+
+    /// Whether [`Shard::propose_removals`] may take the first of the requests.
+    #[inline]
+    pub fn may_propose_removals(&self, requests: &[Request]) -> bool {
+        requests.first().is_some_and(|Request { commands, .. }| {
+            commands.writes.len() >= COMPARED_BYTES * commands.len()
+                && self.applied() == self.last_index()
+                && !self.is_applying()
+                && removals::begin(&commands.writes)
+        })
+    }
+
+    /// Takes the leading requests that only [remove the strings that they name](removals), and proposes them without those strings.
+    /// `state` is this replica's. The requests keep their own commands, in case they must be sent to another leader.
+    pub fn propose_removals(
+        &mut self,
+        (budget, now, seed): (Budget, Moment, u64),
+        state: &ShardState,
+        requests: &mut Vec<Request>,
+        origin: impl Fn(Ticket) -> Option<Origin>,
+        effects: &mut Effects,
+    ) {
+        assert_eq!(self.applied(), self.last_index(), "the state is current");
+        let shorten = |it: &Request| removals::shorten(state, &it.commands.writes);
+        let shortened = Vec::from_iter(requests.iter().map_while(shorten));
+        let taken = &requests[..shortened.len()];
+        let origins = Origins::encode(taken.iter().map(|it| (origin(it.ticket), &it.commands)));
+        let writes = shortened.iter().map(Vec::as_slice);
+        let data = batch(&origins, self.header(now, seed, budget), writes);
+        // The requests of a larger entry would share its bytes.
+        if !shortened.is_empty() && data.len() < SHARED_BYTES {
+            let taken = requests.drain(..shortened.len()).collect();
+            self.propose_entry(now, data.into(), taken, effects);
+        }
+    }
+
+    fn propose_entry(
+        &mut self,
+        now: Moment,
+        data: Bytes,
+        requests: Vec<Request>,
+        effects: &mut Effects,
+    ) {
         let overlap = requests.len() > 1 || !self.in_flight.is_empty();
         if self.membership().members().len() > 1
             && self
@@ -98,9 +151,6 @@ impl Shard {
         {
             self.raft.set_now(now.monotonic);
         }
-        let origins = Origins::encode(requests.iter().map(|it| (origin(it.ticket), &it.commands)));
-        let header = self.header(now, seed, budget);
-        let data = entry::batch_of_requests(&origins, header, &mut requests);
         if self
             .in_flight
             .propose(&mut self.raft, data, Waiting::Requests(requests), effects)

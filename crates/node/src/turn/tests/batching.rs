@@ -94,6 +94,44 @@ fn large_writes_are_logged_in_several_entries_and_keep_their_order() {
 }
 
 #[test]
+fn a_conditional_removal_is_logged_without_its_value_only_if_nothing_can_change_that() {
+    let (value, other) = ("v".repeat(10_000), "w".repeat(10_000));
+    let delex: &[&str] = &["delex", "k", "ifeq", &value];
+    let delifeq: &[&str] = &["delifeq", "k", &value];
+    let set: &[&str] = &["set", "k", &other];
+    let cases: [(&[&[&str]], &[i64], bool); 5] = [
+        (&[delex], &[1], true),
+        (&[delifeq, delex], &[1, 0], true),
+        (&[&["delex", "k", "ifeq", &other]], &[0], false),
+        (&[&["delex", "k", "ifne", &value]], &[0], false),
+        (&[&["append", "k", "x"], delex], &[10_001, 0], false),
+    ];
+    let prepared = || {
+        let (mut world, leader) = World::led(3, 3);
+        let write = world.ask(leader, &[&["set", "k", &value]]);
+        world.until("the value", |world| world.answer(write).is_some());
+        (world, leader)
+    };
+    for (calls, replies, is_short) in cases {
+        let (mut world, leader) = prepared();
+        let ticket = world.ask(leader, calls);
+        world.turn(leader);
+        let bytes = world.nodes[leader].turn.shard().unwrap().in_flight_bytes();
+        assert_eq!(bytes < 1000, is_short, "{replies:?}");
+        world.until("the replies", |world| world.answer(ticket).is_some());
+        let expected = Vec::from_iter(replies.iter().copied().map(Reply::Integer));
+        assert_eq!(world.replies(ticket), expected);
+    }
+    let (mut world, leader) = prepared();
+    world.ask(leader, &[set]);
+    world.turn(leader);
+    let behind = world.ask(leader, &[delex]);
+    world.turn(leader);
+    world.until("the reply", |world| world.answer(behind).is_some());
+    assert_eq!(world.replies(behind), [Reply::ZERO]);
+}
+
+#[test]
 fn a_blocked_client_is_served_in_the_entry_of_a_large_push() {
     let (mut world, leader) = World::led(3, 3);
     let pop = world.ask(leader, &[&["blpop", "k", "0"]]);
