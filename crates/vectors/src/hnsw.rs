@@ -10,6 +10,7 @@
 //!   nor the entry.
 
 mod adoption;
+mod bypass;
 mod linking;
 mod links;
 mod saved;
@@ -32,6 +33,7 @@ use links::Links;
 pub(crate) use saved::Reload;
 pub use saved::SavedGraph;
 pub use state::Usage;
+pub use sweep::Repair;
 use sweep::Sweep;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,6 +75,8 @@ pub(crate) struct Hnsw {
     vacant: Set<u32>,
     condemned: Set<u32>,
     sweep: Option<Sweep>,
+    /// Whether the last new node needed exact distances. The next one then begins with those.
+    was_tight: bool,
 }
 
 base::defrag_fields!(Slot);
@@ -98,6 +102,7 @@ impl Hnsw {
             vacant: Set::default(),
             condemned: Set::default(),
             sweep: None,
+            was_tight: false,
         }
     }
 
@@ -202,7 +207,7 @@ impl Hnsw {
     }
 
     fn hash_with(seed: u64, store: &Store, id: u32) -> u64 {
-        let bytes: Vec<_> = store.vector(id).iter().map(|x| x.to_le_bytes()).collect();
+        let bytes: Vec<_> = store.plain(id).iter().map(|x| x.to_le_bytes()).collect();
         xxh3_64_with_seed(bytes.as_flattened(), seed)
     }
 

@@ -101,20 +101,28 @@ fn portable_dot_of_bytes(a: &[f32], b: &[f32]) -> i32 {
     pairs.map(|(&x, &y)| i32::from(x) * i32::from(y)).sum()
 }
 
+/// The instruction that multiplies bytes takes an unsigned and a signed one, so the signs of `a` move to `b`. That fails for -128, which no
+/// quantization produces.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn dot_of_bytes_avx2(a: &[f32], b: &[f32]) -> i32 {
     use std::arch::x86_64::{
-        _mm_loadu_si128, _mm256_add_epi32, _mm256_cvtepi8_epi16, _mm256_madd_epi16,
-        _mm256_setzero_si256,
+        _mm256_abs_epi8, _mm256_add_epi32, _mm256_cmpeq_epi8, _mm256_loadu_si256,
+        _mm256_madd_epi16, _mm256_maddubs_epi16, _mm256_min_epi8, _mm256_movemask_epi8,
+        _mm256_set1_epi8, _mm256_set1_epi16, _mm256_setzero_si256, _mm256_sign_epi8,
     };
-    // SAFETY: The array has the 16 bytes that are read, and the load needs no alignment.
-    let widen =
-        |it: &[f32; 4]| _mm256_cvtepi8_epi16(unsafe { _mm_loadu_si128(it.as_ptr().cast()) });
-    let ((a, a_rest), (b, b_rest)) = (a.as_chunks::<4>(), b.as_chunks::<4>());
-    let mut sums = _mm256_setzero_si256();
-    for (a, b) in a.iter().zip(b) {
-        sums = _mm256_add_epi32(sums, _mm256_madd_epi16(widen(a), widen(b)));
+    // SAFETY: The array has the 32 bytes that are read, and the load needs no alignment.
+    let load = |it: &[f32; WIDTH]| unsafe { _mm256_loadu_si256(it.as_ptr().cast()) };
+    let ((a_blocks, a_rest), (b_blocks, b_rest)) = (a.as_chunks(), b.as_chunks());
+    let (mut sums, mut least) = (_mm256_setzero_si256(), _mm256_setzero_si256());
+    for (a, b) in a_blocks.iter().zip(b_blocks) {
+        let (a, b) = (load(a), load(b));
+        let pairs = _mm256_maddubs_epi16(_mm256_abs_epi8(a), _mm256_sign_epi8(b, a));
+        sums = _mm256_add_epi32(sums, _mm256_madd_epi16(pairs, _mm256_set1_epi16(1)));
+        least = _mm256_min_epi8(least, b);
+    }
+    if _mm256_movemask_epi8(_mm256_cmpeq_epi8(least, _mm256_set1_epi8(i8::MIN))) != 0 {
+        return portable_dot_of_bytes(a, b);
     }
     // SAFETY: Both types are 32 bytes without invalid values.
     let lanes: [i32; WIDTH] = unsafe { std::mem::transmute(sums) };
@@ -186,8 +194,9 @@ mod tests {
 
     #[test]
     fn integer_kernels_agree_with_a_loop_over_the_bytes() {
-        let extreme = [(); 2].map(|()| vec![f32::from_bits(0x8080_8080); 1 << 14]);
-        for [a, b] in pairs().chain([extreme]).filter(|it| it[0].len() % 2 == 0) {
+        let extremes = [[0x80, 0x80], [0x80, 0x81], [0x80, 0x7f], [0x81, 0x80]]
+            .map(|pair| pair.map(|byte| vec![f32::from_le_bytes([byte; 4]); 1 << 14]));
+        for [a, b] in pairs().chain(extremes).filter(|it| it[0].len() % 2 == 0) {
             let [x, y] = [&a, &b].map(|it| it.iter().flat_map(|word| word.to_le_bytes()));
             let (mut dot, mut bits) = (0, 0);
             for (x, y) in x.zip(y) {

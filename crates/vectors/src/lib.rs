@@ -3,6 +3,9 @@
 //! Changes take effect at once, and leave the graph's work to [`Vectors::link`] or a [`LinkTask`]. Until then, queries
 //! scan new vectors and route through removed ones. The same calls give the same results everywhere.
 //!
+//! Long vectors are stored so that a quarter of their bytes gives a close estimate of a distance, with bounds (`sketch`). The graph is built
+//! and walked by estimates, and scans use the bounds. A distance that is returned is always exact.
+//!
 //! The graph of a [`Linked`] is the content of a vector set. So the distances, the choice of links, the sweep and the numbers of distances
 //! that calls return are part of format 4. A test of the `extension-types` crate pins them with a digest. A change needs a feature of a later format.
 
@@ -14,12 +17,13 @@ mod linked;
 mod metric;
 mod quantization;
 mod rows;
+mod sketch;
 mod store;
 mod task;
 mod tree;
 
 pub use element::Element;
-pub use hnsw::{Adoption, Link, SavedGraph, Usage};
+pub use hnsw::{Adoption, Link, Repair, SavedGraph, Usage};
 use hnsw::{Hnsw, Reload};
 pub use linked::{Linked, Shape};
 pub use metric::Metric;
@@ -109,6 +113,11 @@ impl Vectors {
         self.store.row_bytes()
     }
 
+    /// About the memory that the graph reads of a vector to compare it.
+    pub fn compared_bytes(&self) -> usize {
+        self.vector_bytes() / self.store.sketches().map_or(1, |_| 4)
+    }
+
     /// Adds a vector without computing a distance. It is unlinked, but found at once. An owner may have several.
     ///
     /// Here and in other methods, elements that are missing or not finite count as 0, and surplus ones are ignored.
@@ -180,7 +189,7 @@ impl Vectors {
                 self.sweep_credit = cost;
                 spent += cost;
             } else if may_sweep {
-                let cost = graph.sweep(&mut self.store);
+                let cost = graph.sweep(&mut self.store, Repair::Thorough);
                 self.sweep_credit = self.sweep_credit.saturating_sub(cost);
                 spent += cost;
             } else {
@@ -200,45 +209,33 @@ impl Vectors {
 
     /// Prepares a query.
     pub fn probe(&self, vector: &[impl Copy + Into<f64>]) -> Probe {
-        Probe(self.store.prepare(vector))
+        Probe(self.store.prepare_query(vector))
     }
 
     /// It is never NaN, and has the same bits on every processor. For a removed vector it is infinite.
     pub fn distance(&self, probe: &Probe, id: VectorId) -> f64 {
         match self.store.owner(id.0) {
-            Some(_) => self.between(probe, self.store.vector(id.0), &[]),
+            Some(_) => self.store.exact(&probe.0, self.store.vector(id.0), &[]),
             None => f64::INFINITY,
         }
     }
 
-    /// The [distance](Vectors::distance) of each of these vectors, which must not be removed. It is faster than a call for each.
-    pub fn distances(
-        &self,
-        probe: &Probe,
-        ids: impl Iterator<Item = VectorId>,
-    ) -> impl Iterator<Item = f64> {
-        let vectors = self.store.with_next(ids.map(|id| id.0));
-        vectors.map(|(_, vector, next)| self.between(probe, vector, next))
+    /// The least and the most that the [distance](Vectors::distance) of each of these vectors can be. They must not be removed. It is
+    /// much faster than a call for each, and the bounds are close or equal.
+    pub fn bounds(&self, probe: &Probe, ids: &[VectorId]) -> Vec<[f64; 2]> {
+        self.store.bounds(&probe.0, ids.iter().map(|id| id.0))
     }
 
-    #[inline]
-    fn between(&self, probe: &Probe, vector: &[f32], next: &[f32]) -> f64 {
-        match self.store.has_doubles() {
-            true => doubles::distance(self.store.metric(), &probe.0, vector, next),
-            false => self.store.between(&probe.0, vector, next).into(),
-        }
-    }
-
-    /// Visits the owner and distance of candidates for the nearest vectors of `accepted` owners: the `ef` best that a walk of the graph
-    /// finds, and all unlinked ones. Without a graph, those are all. Returns the distances computed, or `None` beyond `limit` of them.
-    /// In that case it has visited nothing. It is `None` during an [adoption](Vectors::adopt) too.
+    /// Visits the owners of candidates for the nearest vectors of `accepted` owners: the `ef` best that a walk of the graph finds, and all
+    /// unlinked ones. Without a graph, those are all. Returns the distances computed, with one for each unlinked candidate, or `None` beyond
+    /// `limit` of them. In that case it has visited nothing. It is `None` during an [adoption](Vectors::adopt) too.
     pub fn candidates(
         &self,
         probe: &Probe,
         ef: usize,
         limit: usize,
         accepted: &dyn Fn(u32) -> bool,
-        visit: &mut dyn FnMut(u32, f32),
+        visit: &mut dyn FnMut(u32),
     ) -> Option<usize> {
         let (linked, mut spent) = match &self.graph {
             Some(_) if self.is_adopting() => return None,
@@ -251,11 +248,11 @@ impl Vectors {
         if self.unlinked.len() > left && unlinked.clone().nth(left).is_some() {
             return None;
         }
-        for (owner, distance) in linked {
-            visit(owner, distance);
+        for (owner, _) in linked {
+            visit(owner);
         }
-        for (id, distance) in self.store.distances(&probe.0, unlinked) {
-            visit(self.store.owner(id).expect("it was accepted"), distance);
+        for id in unlinked {
+            visit(self.store.owner(id).expect("it was accepted"));
             spent += 1;
         }
         Some(spent)

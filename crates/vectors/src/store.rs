@@ -2,17 +2,34 @@
 //!
 //! An id is free, or holds a vector. A removed vector has no owner, and stays until it is released.
 
+use std::borrow::Cow;
+
 use crate::rows::Rows;
+use crate::sketch::{self, Sketches};
 use crate::tree::Set;
-use crate::{Metric, Quantization, Usage, doubles};
+use crate::{Metric, Quantization, Usage, doubles, kernel};
+
+/// A scan prefetches the sketch that is so many ahead. Comparing one takes a fraction of the time of a cache miss.
+const SKETCHES_AHEAD: usize = 4;
+
+/// What the rows hold.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    Singles,
+    /// The same with a [`sketch`]. The graph uses the estimates that are clear.
+    Sketched,
+    /// The same rows, but the graph uses exact distances.
+    Unestimated,
+    /// See [`doubles`].
+    Doubles,
+    /// The caller prepares such rows. Their form also defines their distance.
+    Quantized(Quantization),
+}
 
 #[derive(Clone)]
 pub(crate) struct Store {
     metric: Metric,
-    /// The form of rows that the caller prepares, which also defines their distance.
-    quantization: Option<Quantization>,
-    /// Whether the rows hold [`doubles`].
-    has_doubles: bool,
+    form: Form,
     dimensions: usize,
     elements: Rows<f32>,
     /// Without it, an id is the number of its row, which stays while the id is free.
@@ -56,12 +73,15 @@ impl Packing {
 
 impl Store {
     pub(crate) fn new(dimensions: usize, metric: Metric) -> Store {
+        let (form, words) = match sketch::DIMENSIONS.contains(&dimensions) {
+            true => (Form::Sketched, Sketches { metric, dimensions }.words()),
+            false => (Form::Singles, dimensions),
+        };
         Store {
             metric,
-            quantization: None,
-            has_doubles: false,
+            form,
             dimensions,
-            elements: Rows::new(dimensions),
+            elements: Rows::new(words),
             packing: Some(Packing {
                 rows_by_id: Rows::new(1),
                 ids_by_row: Rows::new(1),
@@ -73,7 +93,7 @@ impl Store {
 
     pub(crate) fn of_doubles(dimensions: usize, metric: Metric) -> Store {
         Store {
-            has_doubles: true,
+            form: Form::Doubles,
             elements: Rows::new(2 * dimensions),
             ..Store::new(dimensions, metric)
         }
@@ -81,7 +101,7 @@ impl Store {
 
     pub(crate) fn quantized(dimensions: usize, quantization: Quantization) -> Store {
         Store {
-            quantization: Some(quantization),
+            form: Form::Quantized(quantization),
             elements: Rows::new(quantization.words(dimensions)),
             packing: None,
             ..Store::new(dimensions, Metric::Cosine)
@@ -103,15 +123,43 @@ impl Store {
 
     #[inline]
     pub(crate) fn has_doubles(&self) -> bool {
-        self.has_doubles
+        self.form == Form::Doubles
     }
 
+    #[inline]
+    pub(crate) fn sketches(&self) -> Option<Sketches> {
+        matches!(self.form, Form::Sketched | Form::Unestimated).then_some(Sketches {
+            metric: self.metric,
+            dimensions: self.dimensions,
+        })
+    }
+
+    /// The row of a vector.
     pub(crate) fn prepare(&self, vector: &[impl Copy + Into<f64>]) -> Vec<f32> {
-        if self.has_doubles {
+        let mut row = self.prepare_query(vector);
+        row.truncate(self.sketches().map_or(row.len(), Sketches::words));
+        row
+    }
+
+    /// The same, but the elements follow a row with a sketch.
+    pub(crate) fn prepare_query(&self, vector: &[impl Copy + Into<f64>]) -> Vec<f32> {
+        if self.has_doubles() {
             return doubles::prepare(self.metric, vector, self.dimensions);
         }
         let singles = Vec::from_iter(vector.iter().map(|&x| x.into() as f32));
-        self.metric.prepare(&singles, self.dimensions)
+        let singles = self.metric.prepare(&singles, self.dimensions);
+        match self.sketches() {
+            Some(sketches) => [sketches.encode(&singles), singles].concat(),
+            None => singles,
+        }
+    }
+
+    /// The row of an id as it would be without a sketch.
+    pub(crate) fn plain(&self, id: u32) -> Cow<'_, [f32]> {
+        match self.sketches() {
+            Some(sketches) => sketches.decode(self.vector(id)),
+            None => self.vector(id).into(),
+        }
     }
 
     pub(crate) fn insert_prepared(&mut self, owner: u32, prepared: &[f32]) -> u32 {
@@ -178,7 +226,7 @@ impl Store {
 
     /// The size of a vector that is not quantized.
     pub(crate) fn row_bytes(&self) -> usize {
-        self.dimensions * if self.has_doubles { 8 } else { 4 }
+        self.dimensions * if self.has_doubles() { 8 } else { 4 }
     }
 
     /// `None` for every id but that of a live vector.
@@ -221,14 +269,79 @@ impl Store {
         })
     }
 
-    /// The distance between two prepared vectors. It prefetches the vector that the caller compares `next`, which may be empty.
+    /// The distance between two prepared vectors, as the graph sees it: it is [approximate](Sketches::approximate) for sketches, and
+    /// rounded for doubles. It may prefetch the vector that the caller compares `next`, which may be empty.
     #[inline]
     pub(crate) fn between(&self, a: &[f32], b: &[f32], next: &[f32]) -> f32 {
-        match self.quantization {
-            Some(form) => form.distance(self.dimensions, a, b, next),
-            None if self.has_doubles => doubles::distance(self.metric, a, b, next) as f32,
-            None => self.metric.distance(a, b, next),
+        let (metric, dimensions) = (self.metric, self.dimensions);
+        match self.form {
+            Form::Singles => metric.distance(a, b, next),
+            Form::Sketched => Sketches { metric, dimensions }.approximate(a, b, next),
+            Form::Unestimated => Sketches { metric, dimensions }.exact(a, b, next),
+            Form::Doubles => doubles::distance(metric, a, b, next) as f32,
+            Form::Quantized(form) => form.distance(dimensions, a, b, next),
         }
+    }
+
+    /// The same without approximation or rounding.
+    #[inline]
+    pub(crate) fn exact(&self, a: &[f32], b: &[f32], next: &[f32]) -> f64 {
+        match self.sketches() {
+            Some(sketches) => sketches.exact(a, b, next).into(),
+            None if self.has_doubles() => doubles::distance(self.metric, a, b, next),
+            None => self.between(a, b, next).into(),
+        }
+    }
+
+    /// Begins to load a vector that the caller compares soon, among others.
+    #[inline]
+    pub(crate) fn prefetch(&self, vector: &[f32]) {
+        match self.sketches() {
+            Some(sketches) => kernel::prefetch(sketches.sketch(vector)),
+            None => kernel::prefetch_start(vector),
+        }
+    }
+
+    /// The least and the most that the [exact](Store::exact) distance of each id can be.
+    pub(crate) fn bounds(&self, prepared: &[f32], ids: impl Iterator<Item = u32>) -> Vec<[f64; 2]> {
+        let vectors = Vec::from_iter(ids.map(|id| self.vector(id)));
+        let vector = |at: usize| vectors.get(at).copied().unwrap_or_default();
+        (0..SKETCHES_AHEAD).for_each(|at| self.prefetch(vector(at)));
+        let bounds = |at: usize| {
+            self.prefetch(vector(at + SKETCHES_AHEAD));
+            match self.sketches() {
+                Some(sketches) => sketches.bounds(prepared, vector(at), vector(at + 1)),
+                None => [self.exact(prepared, vector(at), vector(at + 1)); 2],
+            }
+        };
+        (0..vectors.len()).map(bounds).collect()
+    }
+
+    /// The same vectors with exact distances. It must have sketches.
+    pub(crate) fn without_estimates(&self) -> Store {
+        assert!(self.sketches().is_some(), "only sketches give estimates");
+        Store {
+            form: Form::Unestimated,
+            ..self.clone()
+        }
+    }
+
+    /// Whether the graph uses estimates, and those near the distance of an id are too coarse to order vectors that differ by `gap`.
+    pub(crate) fn blurs(&self, prepared: &[f32], id: u32, gap: f32) -> bool {
+        self.estimating().is_some_and(|sketches| {
+            let [least, most] = sketches.bounds(prepared, self.vector(id), &[]);
+            // The errors of the elements mostly cancel. This is about three standard deviations of their sum.
+            f64::from(gap) < (most - least) / (2.0 * self.dimensions as f64).sqrt()
+        })
+    }
+
+    /// Whether the graph uses estimates, and these cannot tell two ids apart.
+    pub(crate) fn confuses(&self, a: u32, b: u32) -> bool {
+        (self.estimating()).is_some_and(|it| it.confuses(self.vector(a), self.vector(b)))
+    }
+
+    fn estimating(&self) -> Option<Sketches> {
+        self.sketches().filter(|_| self.form == Form::Sketched)
     }
 
     pub(crate) fn memory_bytes(&self) -> usize {

@@ -50,8 +50,8 @@ pub(super) struct Target<'a> {
 }
 
 /// The steps of a distance between vectors.
-pub(super) fn distance_steps(vectors: &Vectors) -> u64 {
-    2 + vectors.vector_bytes() as u64 / 128
+pub(super) fn distance_steps(vector_bytes: usize) -> u64 {
+    2 + vector_bytes as u64 / 128
 }
 
 impl<'a> Target<'a> {
@@ -69,7 +69,7 @@ impl<'a> Target<'a> {
             vectors,
             probe: vectors.probe(&probe.vector),
             yields: probe.yields,
-            steps: distance_steps(vectors),
+            steps: distance_steps(vectors.vector_bytes()),
         }))
     }
 

@@ -775,13 +775,13 @@ fn the_places_of_a_phrase_are_bounded() {
 #[test]
 fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
     let mut index = index(HNSW);
-    for number in 0..600 {
+    for number in 0..1500 {
         index.put(
             &key(number),
             record(if number % 100 == 0 { "rare" } else { "common" }, number),
         );
     }
-    assert_eq!(index.counts().unlinked, 600);
+    assert_eq!(index.counts().unlinked, 1500);
     while index.vectors().any(|(_, all)| all.backlog() > 0) {
         index.link(10_000);
     }

@@ -2,10 +2,12 @@
 //!
 //! The numbers of distances that these functions return include those that [diverse links](super::links) make unnecessary. So they do not
 //! depend on that cache.
+//!
+//! The links that lead out of a tight group of vectors must be on its side that faces their targets, or walks would not find them.
+//! [Estimates](crate::sketch) cannot tell the sides apart, so nodes in or near such a group choose their links by exact distances.
 
-use super::walk::{Neighbour, Walk};
+use super::walk::{Neighbour, Walk, is_blurred};
 use super::{Hnsw, Role, Slot};
-use crate::kernel;
 use crate::store::Store;
 
 /// The highest level. With the fewest links, one node in 2^24 reaches it.
@@ -55,16 +57,17 @@ impl Hnsw {
 
     /// Links a node with its neighbours on each level, both ways. Returns the distances computed, and the nearest node.
     pub(super) fn connect(&mut self, store: &Store, node: u32, entry: u32) -> (usize, u32) {
-        let shared_top = self.slot(node).level.min(self.slot(entry).level);
-        let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
-        let mut nearest = walk.descend(entry, shared_top);
-        let mut levels = Vec::new();
-        for level in (0..=shared_top).rev() {
-            let candidates = walk.nearest_nodes(nearest, level, self.parameters.ef_construction);
-            nearest = candidates[0];
-            levels.push((level, candidates));
+        let mut exact = self.was_tight.then(|| store.without_estimates());
+        let (mut levels, mut spent) = self.candidates(exact.as_ref().unwrap_or(store), node, entry);
+        let lowest = &levels[levels.len() - 1].1;
+        self.was_tight = is_blurred(store, store.vector(node), lowest)
+            || (lowest.get(2)).is_some_and(|it| store.confuses(node, it.node));
+        if self.was_tight && exact.is_none() {
+            let again = self.candidates(exact.insert(store.without_estimates()), node, entry);
+            (levels, spent) = (again.0, spent + again.1);
         }
-        let (mut spent, mut pruned) = (walk.spent, 0);
+        let store = exact.as_ref().unwrap_or(store);
+        let (nearest, mut pruned) = (levels[levels.len() - 1].1[0], 0);
         for (level, mut candidates) in levels {
             candidates.retain(|it| it.node != node);
             for target in select(
@@ -79,6 +82,25 @@ impl Hnsw {
             }
         }
         (spent, nearest.node)
+    }
+
+    /// The nodes nearest to a node on each of its levels, from the highest, and the distances computed.
+    fn candidates(
+        &self,
+        store: &Store,
+        node: u32,
+        entry: u32,
+    ) -> (Vec<(u8, Vec<Neighbour>)>, usize) {
+        let shared_top = self.slot(node).level.min(self.slot(entry).level);
+        let mut walk = Walk::new(self, store, store.vector(node), self.walk_limit());
+        let mut nearest = walk.descend(entry, shared_top);
+        let mut levels = Vec::new();
+        for level in (0..=shared_top).rev() {
+            let candidates = walk.nearest_nodes(nearest, level, self.parameters.ef_construction);
+            nearest = candidates[0];
+            levels.push((level, candidates));
+        }
+        (levels, walk.spent)
     }
 
     /// Adds a node without links, in a ring of its own.
@@ -100,6 +122,9 @@ impl Hnsw {
         if targets.iter().all(|&target| self.is_node(target)) {
             return 0;
         }
+        let is_tight = targets.iter().take(3).any(|&it| store.confuses(node, it));
+        let exact = is_tight.then(|| store.without_estimates());
+        let store = exact.as_ref().unwrap_or(store);
         let (kept, lost): (Vec<u32>, Vec<u32>) =
             targets.iter().partition(|&&target| self.is_node(target));
         let mut candidates = kept.clone();
@@ -189,7 +214,7 @@ impl Hnsw {
 fn rank(store: &Store, node: u32, candidates: &[u32], spent: &mut usize) -> Vec<Neighbour> {
     *spent += candidates.len();
     for &candidate in candidates {
-        kernel::prefetch_start(store.vector(candidate));
+        store.prefetch(store.vector(candidate));
     }
     let distances = store.distances(store.vector(node), candidates.iter().copied());
     let mut ranked = Vec::with_capacity(candidates.len());

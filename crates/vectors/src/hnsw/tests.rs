@@ -77,7 +77,10 @@ impl Fixture {
         accepted: fn(u32) -> bool,
     ) -> (Vec<(f32, u32)>, usize) {
         let (probe, mut found) = (self.vectors.probe(vector), Vec::new());
-        let mut visit = |owner, distance| found.push((distance, owner));
+        let mut visit = |owner| {
+            let (id, _) = self.live.iter().find(|it| it.1 == owner).unwrap();
+            found.push((self.vectors.distance(&probe, *id) as f32, owner));
+        };
         let spent = self
             .vectors
             .candidates(&probe, ef, usize::MAX, &accepted, &mut visit);
@@ -171,6 +174,57 @@ fn recall_holds_for_each_metric_and_with_a_filter() {
 }
 
 #[test]
+fn sketches_cost_no_recall() {
+    // Clusters; ones that are tighter than the errors of sketches, also from afar; and a large common offset.
+    for (metric, spread, distance, offset) in [
+        (Metric::Cosine, 0.4, 0.0, 0.0),
+        (Metric::InnerProduct, 0.4, 0.0, 0.0),
+        (Metric::Cosine, 0.003, 0.0, 0.0),
+        (Metric::L2, 0.003, 0.3, 0.0),
+        (Metric::L2, 0.4, 0.0, 1000.0),
+    ] {
+        let point = |rng: &mut Rng, spread: f32| {
+            let unit = |rng: &mut Rng| rng.below(20_001) as f32 / 10_000.0 - 1.0;
+            let mut centre = Rng::new(rng.below(3));
+            let own = [(); 12].map(|()| spread * unit(rng));
+            Vec::from_iter((0..96).map(|at| offset + unit(&mut centre) + own[at % 12]))
+        };
+        let graph = Some(Graph {
+            links: 8,
+            ef_construction: 40,
+        });
+        let mut all = [(); 2].map(|()| Vectors::new(96, metric, graph, 1));
+        all[1].store = all[1].store.without_estimates();
+        let [sketched, exact] = all.map(|vectors| {
+            let (mut fixture, rng) = (Fixture::new(metric, None, 1), &mut Rng::new(2));
+            fixture.vectors = vectors;
+            (0..900).for_each(|_| _ = fixture.insert(&point(rng, spread)));
+            fixture.settle();
+            let hits = |_| {
+                let point = point(rng, spread + distance);
+                let tenth = fixture.scan(&point, |_| true)[9].0;
+                let found = fixture.query(&point, 20, |_| true).0;
+                found[..10].iter().filter(|hit| hit.0 <= tenth).count()
+            };
+            (0..100).map(hits).sum::<usize>()
+        });
+        assert!(
+            sketched + 10 >= exact,
+            "{metric:?} {spread}: {sketched} against {exact}"
+        );
+    }
+}
+
+#[test]
+fn a_saved_graph_names_vectors_by_their_elements() {
+    let vector = Vec::from_iter((0..100).map(|at| at as f32 / 7.0));
+    let mut store = Store::new(100, Metric::L2);
+    let id = store.insert_prepared(0, &store.prepare(&vector));
+    let bytes = Vec::from_iter(vector.iter().flat_map(|it| it.to_le_bytes()));
+    assert_eq!(Hnsw::hash_with(5, &store, id), xxh3_64_with_seed(&bytes, 5));
+}
+
+#[test]
 fn recall_holds_through_churn() {
     let mut fixture = Fixture::new(Metric::L2, DEFAULT, 2);
     fixture.add(2000);
@@ -231,7 +285,7 @@ fn a_saved_graph_is_adopted_whatever_has_changed_since() {
         while restarted.vectors.adopted().is_some() {
             let probe = restarted.vectors.probe(&points[0]);
             let found =
-                (restarted.vectors).candidates(&probe, 9, usize::MAX, &|_| true, &mut |_, _| {});
+                (restarted.vectors).candidates(&probe, 9, usize::MAX, &|_| true, &mut |_| {});
             assert_eq!(found, None);
             spent += restarted.vectors.link(2000);
             restarted.remove(usize::from(gone == 150));
@@ -472,12 +526,12 @@ fn a_query_beyond_its_limit_visits_nothing() {
         let (vectors, even) = (&fixture.vectors, |owner| owner % 2 == 0);
         let probe = vectors.probe(&point);
         assert_eq!(
-            vectors.candidates(&probe, 10, spent, &even, &mut |_, _| ()),
+            vectors.candidates(&probe, 10, spent, &even, &mut |_| ()),
             Some(spent)
         );
         for limit in [0, spent - 1] {
             assert_eq!(
-                vectors.candidates(&probe, 10, limit, &even, &mut |_, _| panic!()),
+                vectors.candidates(&probe, 10, limit, &even, &mut |_| panic!()),
                 None
             );
         }
@@ -492,6 +546,7 @@ fn only_a_live_vector_is_compared_or_changes_its_owner() {
     let vectors = &mut fixture.vectors;
     assert!(vectors.equals(id, &[5.0, 0.0]) && !vectors.equals(id, &[5.0, 1.0]));
     vectors.set_owner(id, 7);
+    fixture.live[0].1 = 7;
     assert_eq!(vectors.backlog(), 0);
     for gone in [removed, removed, VectorId(u32::MAX)] {
         vectors.remove(gone);

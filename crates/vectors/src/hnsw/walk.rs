@@ -53,11 +53,20 @@ impl PartialEq for Neighbour {
 
 impl Eq for Neighbour {}
 
+/// Whether a search has ended in a group that is too tight for the estimates of its distances. Those then show no way through the group.
+pub(super) fn is_blurred(store: &Store, vector: &[f32], found: &[Neighbour]) -> bool {
+    match &found[found.len() / 2..] {
+        [middle, _, _, .., last] => store.blurs(vector, last.node, last.distance - middle.distance),
+        _ => false,
+    }
+}
+
 /// A node that a walk is about to compare.
 struct Unseen<'a> {
     node: u32,
     row: u32,
     vector: &'a [f32],
+    distance: f32,
 }
 
 pub(super) struct Walk<'a> {
@@ -146,9 +155,13 @@ impl<'a> Walk<'a> {
             }
             self.batch_unseen(nearest.node, level);
             self.spent += self.batch.len();
-            for (at, &Unseen { node, vector, .. }) in self.batch.iter().enumerate() {
+            // No branch between two distances depends on the first, so the processor overlaps them.
+            for at in 0..self.batch.len() {
                 let next = self.batch.get(at + 1).map_or(&[][..], |it| it.vector);
-                let distance = self.store.between(self.vector, vector, next);
+                let it = &mut self.batch[at];
+                it.distance = self.store.between(self.vector, it.vector, next);
+            }
+            for &Unseen { node, distance, .. } in &self.batch {
                 let neighbour = Neighbour { distance, node };
                 if is_beyond(&best, neighbour) {
                     continue;
@@ -184,12 +197,13 @@ impl<'a> Walk<'a> {
             node,
             row: self.store.row(node),
             vector: &[],
+            distance: 0.0,
         }));
         for it in &mut self.batch {
             it.vector = self.store.vector_in(it.row);
         }
         for it in &self.batch {
-            kernel::prefetch_start(it.vector);
+            self.store.prefetch(it.vector);
         }
     }
 }
@@ -220,6 +234,11 @@ impl Hnsw {
                 .next()
                 .is_some()
         });
+        if walk.spent <= limit && is_blurred(store, vector, &nodes) {
+            let (exact, limits) = (store.without_estimates(), (limit - walk.spent, expansions));
+            let (found, spent) = self.nearest(&exact, vector, ef, limits, accepted);
+            return (found, walk.spent + spent);
+        }
         let mut found = Vec::with_capacity(nodes.len());
         for Neighbour { node, distance } in nodes {
             let owners = self.accepted_owners(store, node, limit, accepted, &mut walk.spent);
