@@ -65,8 +65,21 @@ impl Indexes {
     }
 }
 
+/// The least number of waiting vectors that a node links on another thread. Later fields and indexes wait for a [`LinkTask`], and a steady
+/// writer would otherwise always have one.
+pub const TASK_BACKLOG: usize = 64;
+
 /// Runs one slice of background index work. Never reads the disk. `draw` returns random numbers, which become the ids of new indexes.
 pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
+    upkeep_with(state, TASK_BACKLOG, draw)
+}
+
+/// The same with another [`TASK_BACKLOG`].
+pub fn upkeep_with(
+    state: &mut ShardState,
+    task_backlog: usize,
+    draw: impl FnMut() -> u64,
+) -> Upkeep {
     if state.undo.is_open() {
         return Upkeep::default();
     }
@@ -75,7 +88,13 @@ pub fn upkeep(state: &mut ShardState, draw: impl FnMut() -> u64) -> Upkeep {
     let scan_keys = |cursor, count, visit: &mut dyn FnMut(Entry<'_>)| {
         state.scan(DB, cursor, count, Timestamp::ZERO, visit)
     };
-    let result = indexes.finish_slice(slice, state, || is_overloaded(state), scan_keys);
+    let result = indexes.finish_slice(
+        slice,
+        state,
+        task_backlog,
+        || is_overloaded(state),
+        scan_keys,
+    );
     state.indexes = indexes;
     result
 }

@@ -106,6 +106,8 @@ pub struct TurnConfig {
     /// A script that needs more interpreter steps than this is rolled back when its entry is applied. It then runs again as a
     /// [`Trial`](shard::Trial): on the leader alone, before it is logged.
     pub slice_steps: u64,
+    /// So many vectors that wait for their graph are linked on another thread. Fewer are linked within turns.
+    pub task_backlog: usize,
     /// The limit, for all shards of the node together, on local requests that wait for a leader or its response. Requests that other nodes
     /// have forwarded here have a separate limit of the same size. Further requests are refused.
     pub forward_limit_bytes: usize,
@@ -440,7 +442,13 @@ impl Turn {
         }
         if tick || self.indexing.has_work(&self.effects) {
             let is_free = self.worker.is_free() && shard.is_some_and(is_readable);
-            (self.indexing).maintain(tick, is_free, &mut self.effects, cx);
+            (self.indexing).maintain(
+                tick,
+                is_free,
+                self.config.task_backlog,
+                &mut self.effects,
+                cx,
+            );
         }
         if self.worker.has_job() {
             (self.worker).wake_at_threshold(cx.now().monotonic, &self.config, cx.out);

@@ -538,6 +538,7 @@ impl Store {
             short_read_bytes: engine::SHORT_BYTES,
             apply_allowance: engine::SHORT_BYTES,
             slice_steps: engine::watch::SLICE_STEPS,
+            task_backlog: keyspace::indexes::TASK_BACKLOG,
             forward_limit_bytes: config.forward_limit_bytes,
             catch_up_bytes: self.catch_up_bytes(shards),
         }

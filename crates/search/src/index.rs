@@ -448,18 +448,16 @@ impl Index {
     }
 
     /// [Links vectors](Vectors::link_by_task) for about so many steps, or returns a task that does. Returns the steps taken too, with
-    /// those of the tasks that have finished.
-    pub fn link(&mut self, steps: u64) -> (u64, Option<LinkTask>) {
+    /// those of the tasks that have finished. A backlog below `task_backlog` gets no task.
+    pub fn link(&mut self, steps: u64, task_backlog: usize) -> (u64, Option<LinkTask>) {
         /// The steps of a task. It copies the parts of the graph that it changes, so this bounds its memory.
         const TASK_STEPS: u64 = 4_000_000;
-        /// Fewer vectors are linked here. Later fields and indexes wait for a task, and a steady writer would otherwise always have one.
-        const TASK_BACKLOG: usize = 64;
         let mut spent = 0;
         for vectors in self.store.columns.iter_mut().flat_map(|it| &mut it.vectors) {
             let each = plan::distance_steps(vectors.compared_bytes()) + nearest::WALK_STEPS;
             let limits = [steps.saturating_sub(spent), TASK_STEPS];
             let [here, in_task] = limits.map(|it| it.div_ceil(each) as usize);
-            let (distances, task) = vectors.link_by_task(here, in_task, TASK_BACKLOG);
+            let (distances, task) = vectors.link_by_task(here, in_task, task_backlog);
             spent += distances as u64 * each;
             if vectors.has_task() {
                 return (spent, task);

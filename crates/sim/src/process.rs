@@ -132,6 +132,8 @@ struct ShardHost {
     keyspace: ShardState,
     /// Under way elsewhere.
     job: Option<Job>,
+    /// Likewise.
+    link_task: Option<keyspace::indexes::LinkTask>,
     /// Likewise, each with the true time of its end.
     fetches: Vec<(Duration, keyspace::tier::Fetch)>,
     dispatched: Dispatched,
@@ -474,6 +476,7 @@ impl Process {
             inputs: Inputs::default(),
             keyspace,
             job: None,
+            link_task: None,
             fetches: Vec::new(),
             dispatched: Dispatched::default(),
             lease: Lease::default(),
@@ -491,6 +494,8 @@ impl Process {
             short_read_bytes: self.settings.short_read_bytes,
             apply_allowance: self.settings.apply_allowance,
             slice_steps: self.settings.slice_steps,
+            // Indexes have few vectors here.
+            task_backlog: 2,
             heartbeat: self.settings.heartbeat,
             election: self.settings.election,
             lease: self.settings.lease,

@@ -213,7 +213,7 @@ impl Indexes {
     }
 
     /// Links vectors into the graphs of fully built indexes, for about `steps` steps. Returns the steps taken, with those of finished tasks.
-    fn link(&mut self, steps: u64, result: &mut Upkeep) -> u64 {
+    fn link(&mut self, steps: u64, task_backlog: usize, result: &mut Upkeep) -> u64 {
         let mut spent = 0;
         while let Some(name) = self
             .all
@@ -223,7 +223,9 @@ impl Indexes {
             .cloned()
         {
             let left = steps.saturating_sub(spent);
-            let linked = self.all.change(&name, |it| it.index.link(left));
+            let linked = self
+                .all
+                .change(&name, |it| it.index.link(left, task_backlog));
             let (taken, task) = linked.unwrap_or_default();
             spent += taken;
             if self.all.unlinked.contains(&name) {
@@ -280,6 +282,7 @@ impl Indexes {
         &mut self,
         slice: Slice,
         keyspace: &Keyspace,
+        task_backlog: usize,
         is_overloaded: impl FnOnce() -> bool,
         scan_keys: impl Fn(u64, usize, &mut dyn FnMut(Entry<'_>)) -> u64,
     ) -> Upkeep {
@@ -305,7 +308,7 @@ impl Indexes {
         // Linking needs no memory check: the memory of a vector's links is counted as soon as it is added, and this step also frees
         // removed vectors.
         if !result.has_more {
-            let spent = self.link(steps, &mut result);
+            let spent = self.link(steps, task_backlog, &mut result);
             result.has_linked = spent > 0;
             self.unsaved_steps += spent;
         }

@@ -43,6 +43,7 @@ impl Indexing {
         &mut self,
         tick: bool,
         is_keyspace_free: bool,
+        task_backlog: usize,
         effects: &mut Effects,
         cx: &mut Context<'_, impl Environment>,
     ) {
@@ -73,7 +74,7 @@ impl Indexing {
                 if forgets {
                     state.indexes.forget_changes();
                 }
-                let upkeep = indexes::upkeep(state, || rng.draw());
+                let upkeep = indexes::upkeep_with(state, task_backlog, || rng.draw());
                 if upkeep.has_linked {
                     self.linked_at = now.monotonic;
                 }

@@ -783,7 +783,7 @@ fn knn_walks_the_graph_unless_a_scan_is_cheaper_and_keeps_unchanged_vectors() {
     }
     assert_eq!(index.counts().unlinked, 1500);
     while index.vectors().any(|(_, all)| all.backlog() > 0) {
-        index.link(10_000);
+        index.link(10_000, 64);
     }
     index.put(&key(251), record("other", 251));
     index.put(&key(250), None);

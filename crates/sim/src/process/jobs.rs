@@ -1,8 +1,10 @@
-//! The worker of a shard: a job waits for the node's [`JobGate`], takes simulated time, and runs at the end of that time.
+//! The worker of a shard: a job waits for the node's [`JobGate`], takes simulated time, and runs at the end of that time. It also links
+//! vectors, over a random number of turns.
 
 use std::time::Duration;
 
 use base::ShardId;
+use keyspace::indexes::LinkTask;
 use node::JobGate;
 use shard::Job;
 
@@ -15,6 +17,24 @@ impl Process {
     pub(super) fn begin_job(&mut self, shard: ShardId, job: Job, scene: &mut Scene) {
         self.job_gate.enqueue(shard, scene.now());
         self.try_start_job(shard, job, scene);
+    }
+
+    /// Follows a turn, which may have started a task. Turns poll for the result, so it needs no event.
+    pub(super) fn advance_linking(
+        &mut self,
+        shard: ShardId,
+        new: Option<LinkTask>,
+        scene: &mut Scene,
+    ) {
+        let host = self.host(shard);
+        if let Some(task) =
+            (host.link_task).take_if(|_| new.is_some() || scene.chance.per_mille(250))
+        {
+            task.run(&|| host.job.is_some());
+        }
+        if new.is_some() {
+            host.link_task = new;
+        }
     }
 
     /// Schedules the end of the job, or its next attempt to start.

@@ -149,6 +149,7 @@ impl Process {
     }
 
     pub(super) fn hand_out(&mut self, shard: ShardId, mut out: Outputs, scene: &mut Scene) {
+        self.advance_linking(shard, out.link_task.take(), scene);
         if let Some(job) = out.job.take() {
             self.begin_job(shard, job, scene);
         }

@@ -180,6 +180,7 @@ pub(super) fn replica_id(at: At) -> ReplicaId {
 pub(super) fn turn_config(node: At) -> TurnConfig {
     TurnConfig {
         slice_steps: engine::watch::SLICE_STEPS,
+        task_backlog: keyspace::indexes::TASK_BACKLOG,
         shard: SHARD,
         node: node_id(node),
         request_timeout: REQUEST_TIMEOUT,
