@@ -49,7 +49,7 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
         })?;
     }
     let file = log.file.clone();
-    // As in Redis, the file is opened for each line, so that rotating it needs no signal.
+    // The file is opened for each write, so that rotating it needs no signal.
     let write = move |output, line: &[u8]| match output {
         Output::Log => match file.as_deref().map(append_to) {
             Some(Ok(mut file)) => file.write_all(line),
@@ -79,11 +79,7 @@ pub(crate) fn start(log: &Log) -> anyhow::Result<()> {
 
 /// Prints a plain line in order with the log, without blocking.
 pub(crate) fn print(output: Output, line: &str) {
-    queue::push(
-        output,
-        format!("{line}\n").into_bytes(),
-        Priority::Important,
-    );
+    queue::push(output, format!("{line}\n").as_bytes(), Priority::Important);
 }
 
 /// Queues each write, which is one whole event.
@@ -115,7 +111,7 @@ impl MakeWriter<'_> for Queued {
 
 impl Write for Queued {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        queue::push(Output::Log, line.to_vec(), self.priority);
+        queue::push(Output::Log, line, self.priority);
         Ok(line.len())
     }
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Condvar, Mutex};
 use std::time::Duration;
-use std::{io, mem};
+use std::{io, mem, thread};
 
 use base::lock;
 use runtime::METRICS;
@@ -11,6 +11,11 @@ use tracing::error;
 
 /// How long a process that exits waits for its output.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After a write, the writer waits this long for more lines. So a burst costs neither a wake-up nor a system call for each.
+const LINGER: Duration = Duration::from_millis(1);
+/// Lines are joined up to this size, which a pipe on Linux does not mix with the output of other processes.
+const WRITE_BYTES: usize = 4096;
 
 static QUEUE: Mutex<Queue> = Mutex::new(Queue {
     lines: Vec::new(),
@@ -20,13 +25,14 @@ static QUEUE: Mutex<Queue> = Mutex::new(Queue {
 static CHANGED: Condvar = Condvar::new();
 
 struct Queue {
-    lines: Vec<(Output, Vec<u8>)>,
+    /// Each has one or more lines, and their number.
+    lines: Vec<(Output, Vec<u8>, u64)>,
     bytes: usize,
     is_writing: bool,
 }
 
 /// Where a line goes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Output {
     Log,
     Stdout,
@@ -56,18 +62,28 @@ impl Priority {
 }
 
 /// Queues a line, or counts it as dropped.
-pub(super) fn push(output: Output, line: Vec<u8>, priority: Priority) {
+pub(super) fn push(output: Output, line: &[u8], priority: Priority) {
     let mut queue = lock(&QUEUE);
     if queue.bytes >= priority.queue_bytes_max() {
-        return count_dropped();
+        return count_dropped(1);
     }
     queue.bytes += line.len();
-    queue.lines.push((output, line));
-    CHANGED.notify_all();
+    if queue.lines.is_empty() && !queue.is_writing {
+        CHANGED.notify_all();
+    }
+    match queue.lines.last_mut() {
+        Some((last, text, count)) if *last == output && text.len() + line.len() <= WRITE_BYTES => {
+            text.extend_from_slice(line);
+            *count += 1;
+        }
+        _ => queue.lines.push((output, line.to_vec(), 1)),
+    }
 }
 
-fn count_dropped() {
-    METRICS.log_lines_dropped.fetch_add(1, Ordering::Relaxed);
+fn count_dropped(lines: u64) {
+    METRICS
+        .log_lines_dropped
+        .fetch_add(lines, Ordering::Relaxed);
 }
 
 /// Writes the queued lines in order. A line that cannot be written counts as dropped.
@@ -94,12 +110,13 @@ pub(super) fn drain(write: impl Fn(Output, &[u8]) -> io::Result<()>) -> ! {
                 total, "dropped log lines because the output was blocked or failing"
             );
         }
-        for (output, line) in lines {
-            let written = write(output, &line);
+        for (output, text, count) in lines {
+            let written = write(output, &text);
             if matches!(output, Output::Log) {
-                is_failing = written.inspect_err(|_| count_dropped()).is_err();
+                is_failing = written.inspect_err(|_| count_dropped(count)).is_err();
             }
         }
+        thread::sleep(LINGER);
     }
 }
 
