@@ -7,7 +7,7 @@
 //! 3. If no shard's part [may differ](Index::may_differ) since then, the result was true at one moment.
 //!
 //! For the last step, the latest changes are remembered with the documents that they replaced, or the patches that undo them.
-//! A query is checked against both documents of each change. Postings and statistics have only the live documents, which may have expired.
+//! A query is checked against both documents of each change. Matches and statistics have only the live documents, which may have expired.
 
 mod amend;
 mod batch;
@@ -32,6 +32,7 @@ mod scoring;
 mod selecting;
 mod slab;
 mod store;
+mod sweep;
 mod term_text;
 mod terms;
 #[cfg(test)]
@@ -409,13 +410,18 @@ impl Index {
     }
 
     /// Frees the documents that were replaced until that sequence. Searches that began earlier [may differ](Index::may_differ) then.
-    /// Returns the steps taken, which are fewer than those of the puts.
+    /// Also continues to remove them from the postings. Returns the steps taken.
     pub fn forget_before(&mut self, sequence: u64) -> u64 {
-        let steps = (self.remembered_since()..sequence.min(self.sequence))
+        let steps: u64 = (self.remembered_since()..sequence.min(self.sequence))
             .map(|_| self.forget_oldest())
             .sum();
         self.changes.shrink_to(2 * self.changes.len());
-        steps
+        steps + self.store.sweep_idle()
+    }
+
+    /// Whether [`Index::forget_before`] has anything to do.
+    pub fn has_past(&self) -> bool {
+        !self.changes.is_empty() || self.store.needs_sweep()
     }
 
     /// The number of changes so far.
@@ -608,11 +614,12 @@ impl Index {
         self.retired_bytes
     }
 
-    /// Its memory without what it frees by itself: the remembered changes, cached columns, and removed vectors.
+    /// Its memory without what it frees by itself: the remembered changes, cached columns, the postings of removed documents, and
+    /// removed vectors.
     pub fn lasting_bytes(&self) -> usize {
         let removed: usize = self.vectors().map(|it| it.1.removed_bytes()).sum();
         let all = self.store.counts().memory_bytes as usize + self.lifetimes.memory_bytes();
-        all.saturating_sub(self.retired_bytes + removed)
+        all.saturating_sub(self.retired_bytes + self.store.stale_bytes() + removed)
     }
 
     /// The average of [`Index::lasting_bytes`] per document, or 0 if the key has no document.

@@ -43,7 +43,7 @@ impl Share {
                 !it.is_filled(),
                 !it.deferred.is_empty(),
                 it.index.vectors().any(|(_, all)| all.backlog() > 0),
-                it.index.remembered_since() < it.index.sequence(),
+                it.index.has_past(),
             ],
         }
     }

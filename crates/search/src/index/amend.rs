@@ -179,7 +179,7 @@ impl Store {
                     Patch::AddTag(field, term)
                 }
                 (Some(_), 0) => {
-                    self.lexicon.retire((term, field), id);
+                    self.lexicon.remove((term, field), id);
                     Patch::RemoveTag(field, term)
                 }
                 _ => continue,

@@ -1,10 +1,12 @@
-//! Words, stems, sounds and tags, each with the live documents that have it.
+//! Words, stems, sounds and tags, each with the documents that have it.
 //!
 //! Invariant: a term keeps its number and stays in its dictionary while any document has it, also a retired one.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::mem;
+
+use roaring::RoaringBitmap;
 
 use super::postings::Postings;
 use super::slab::Slab;
@@ -15,7 +17,7 @@ use crate::schema::FieldId;
 pub(super) type TermId = u32;
 
 /// About the memory of an entry in a list, with spare capacity.
-const RECORD_BYTES: usize = 4;
+pub(super) const RECORD_BYTES: usize = 4;
 
 /// A set of terms in which each text occurs once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,8 +81,10 @@ pub(super) struct Lexicon {
     dictionaries: Vec<BTreeMap<TermText, TermId>>,
     /// The distinct words of live documents.
     pub(super) words: u64,
-    /// The entries of all postings.
+    /// The entries of live documents in all postings.
     pub(super) records: u64,
+    /// The other entries.
+    pub(super) stale_records: u64,
     lists: usize,
     text_bytes: usize,
 }
@@ -92,6 +96,7 @@ impl Lexicon {
             dictionaries: vec![BTreeMap::new(); 3 + fields],
             words: 0,
             records: 0,
+            stale_records: 0,
             lists: 0,
             text_bytes: 0,
         }
@@ -99,6 +104,11 @@ impl Lexicon {
 
     pub(super) fn term(&self, id: TermId) -> &Term {
         &self.terms[id]
+    }
+
+    /// The numbers of all terms are less.
+    pub(super) fn end(&self) -> TermId {
+        self.terms.end()
     }
 
     pub(super) fn find(&self, dictionary: Dictionary, text: &[u8]) -> Option<TermId> {
@@ -161,8 +171,44 @@ impl Lexicon {
         self.records += 1;
     }
 
-    /// Undoes [`Lexicon::add`], but keeps the term until [`Lexicon::release`].
+    /// Stops counting a document, which must be retired from all its fields. It stays in the list until [`Lexicon::sweep`], and keeps the
+    /// term until [`Lexicon::release`].
     pub(super) fn retire(&mut self, (id, field): (TermId, FieldId), document: DocumentId) {
+        let term = &mut self.terms[id];
+        // The first field that has the term counts. The only list is not read, which saves a cache miss.
+        let mut earlier = term.lists.iter().take_while(|it| it.0 < field);
+        if term.lists.len() == 1 || !earlier.any(|it| it.1.contains(document)) {
+            term.documents -= 1;
+            self.words -= u64::from(term.documents == 0 && term.dictionary == Dictionary::Words);
+        }
+        self.records -= 1;
+        self.stale_records += 1;
+    }
+
+    /// [Sweeps](Postings::sweep) the lists of a term, if that number has one. Returns the entries that they had.
+    pub(super) fn sweep(
+        &mut self,
+        id: TermId,
+        is_swept: impl Fn(DocumentId) -> bool,
+        live: &RoaringBitmap,
+    ) -> u64 {
+        let Some(term) = self.terms.get_mut(id) else {
+            return 0;
+        };
+        let (mut lists, mut entries) = (mem::take(&mut term.lists).into_vec(), 0);
+        lists.retain_mut(|(_, list)| {
+            let (before, is_empty) = (list.len(), list.sweep(&is_swept, live));
+            entries += before;
+            self.stale_records -= before - if is_empty { 0 } else { list.len() };
+            self.lists -= usize::from(is_empty);
+            !is_empty
+        });
+        term.lists = lists.into();
+        entries
+    }
+
+    /// Undoes [`Lexicon::add`] for a document that stays live, but keeps the term until [`Lexicon::release`].
+    pub(super) fn remove(&mut self, (id, field): (TermId, FieldId), document: DocumentId) {
         let term = &mut self.terms[id];
         if let Ok(at) = term.lists.binary_search_by_key(&field, |it| it.0)
             && term.lists[at].1.remove(document)
@@ -184,6 +230,8 @@ impl Lexicon {
         if self.terms[id].references == 0 {
             let term = self.terms.remove(id);
             self.text_bytes -= term.text_bytes();
+            self.lists -= term.lists.len();
+            self.stale_records -= term.lists.iter().map(|it| it.1.len()).sum::<u64>();
             self.dictionaries[term.dictionary.position()].remove(&term.text);
         }
     }
@@ -192,6 +240,6 @@ impl Lexicon {
         self.terms.memory_bytes()
             + self.text_bytes
             + self.lists * size_of::<(FieldId, Postings)>()
-            + self.records as usize * RECORD_BYTES
+            + (self.records + self.stale_records) as usize * RECORD_BYTES
     }
 }

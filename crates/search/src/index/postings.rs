@@ -1,4 +1,4 @@
-//! The live documents that have a term in one field.
+//! The documents that have a term in one field. Those that are no longer live stay until a [sweep](super::sweep).
 //!
 //! A long list also knows how often each has it, so that a common word is scored without reading the documents' terms.
 
@@ -87,20 +87,47 @@ impl Postings {
             Postings::One(_) => true,
             Postings::Few(ids) => {
                 ids.retain(|other| *other != id);
-                if let [only] = ids[..] {
-                    *self = Postings::One(only);
-                }
-                false
+                self.shrink()
             }
             Postings::Many(list) => {
                 for ids in list.repeat_bits.iter_mut().chain([&mut list.ids]) {
                     ids.remove(id);
                 }
-                if list.ids.len() <= FEW_MAX as u64 / 2 {
-                    *self = Postings::Few(list.ids.iter().collect());
-                }
-                false
+                self.shrink()
             }
         }
+    }
+
+    /// Removes the documents that are swept, and possibly others that are not `live`. Returns whether none is left.
+    pub(super) fn sweep(
+        &mut self,
+        is_swept: impl Fn(DocumentId) -> bool,
+        live: &RoaringBitmap,
+    ) -> bool {
+        match self {
+            Postings::One(id) => return is_swept(*id),
+            Postings::Few(ids) => ids.retain(|id| !is_swept(*id)),
+            Postings::Many(list) => {
+                for ids in list.repeat_bits.iter_mut().chain([&mut list.ids]) {
+                    *ids &= live;
+                }
+            }
+        }
+        self.shrink()
+    }
+
+    /// Takes a smaller form after a removal. Returns whether it is empty.
+    fn shrink(&mut self) -> bool {
+        if let Postings::Many(list) = self
+            && list.ids.len() <= FEW_MAX as u64 / 2
+        {
+            *self = Postings::Few(list.ids.iter().collect());
+        }
+        if let Postings::Few(ids) = self
+            && let [only] = ids[..]
+        {
+            *self = Postings::One(only);
+        }
+        self.len() == 0
     }
 }

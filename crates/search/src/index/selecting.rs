@@ -166,7 +166,8 @@ impl Store {
         within: &RoaringBitmap,
         work: &mut Work,
     ) -> Result<Ids<'a>, Error> {
-        if within.len() == self.keys.len() as u64 {
+        // Postings may have documents that are not live.
+        if within.len() == self.keys.len() as u64 && self.lexicon.stale_records == 0 {
             return Ok(found);
         }
         work.spend(self.steps(&found) + self.steps(within))?;

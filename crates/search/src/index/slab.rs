@@ -47,6 +47,11 @@ impl<T: Default> Slab<T> {
         item
     }
 
+    /// The item with that number. An unused number has none, or the default.
+    pub(super) fn get_mut(&mut self, id: u32) -> Option<&mut T> {
+        (self.chunks.get_mut(id as usize / CHUNK_ITEMS)?).get_mut(id as usize % CHUNK_ITEMS)
+    }
+
     /// All numbers are less.
     pub(super) fn end(&self) -> u32 {
         self.end

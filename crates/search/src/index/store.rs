@@ -1,6 +1,7 @@
 //! The documents, and the structures that find the live ones by their values.
 //!
-//! A document is live, then retired, then purged. A retired one is in none of those structures, but keeps its number, its terms and
+//! A document is live, then retired, then purged. A retired one is in none of those structures, except in postings until a
+//! [sweep](super::sweep). It keeps its number, its terms and
 //! its vectors, so that a query can still be checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +15,15 @@ use super::amend::Repeats;
 use super::document::{self, Document, Draft, Drafts};
 use super::lexicon::{Lexicon, Term};
 use super::slab::Slab;
+use super::sweep::Garbage;
 use super::{Counts, DocumentId, geo, tree_bytes};
 use crate::schema::{Field, FieldId, FieldKind, Schema};
 use crate::source::{Extracted, Values};
 
 /// The steps of a search in a tree.
 pub(super) const SEEK_STEPS: u64 = 30;
+/// The steps to update the counts of a term.
+const TERM_STEPS: u64 = 4;
 /// The most memory that the tokens of a byte of text take before they are interned.
 const DRAFT_BYTES: usize = 6;
 
@@ -47,6 +51,7 @@ pub(super) struct Store {
     pub(super) own_scores: u64,
     /// Of some `TAG` fields that were [amended](Store::amend).
     pub(super) repeats: BTreeMap<(DocumentId, FieldId), Repeats>,
+    pub(super) garbage: Garbage,
     pub(super) document_bytes: usize,
 }
 
@@ -87,6 +92,7 @@ impl Store {
             columns: schema.fields.iter().map(column).collect(),
             own_scores: 0,
             repeats: BTreeMap::new(),
+            garbage: Garbage::default(),
             document_bytes: 0,
             schema,
         }
@@ -149,7 +155,11 @@ impl Store {
         });
         let new = new.transpose()?;
         if new != old {
-            *steps += old.map_or(0, |old| self.set_live(old, false));
+            if let Some(old) = old {
+                let records = self.lexicon.records;
+                *steps += self.set_live(old, false);
+                *steps += self.leave_stale(old, records - self.lexicon.records);
+            }
             *steps += new.map_or(0, |new| 3 * self.set_live(new, true));
             match new {
                 Some(new) => self.keys.insert(self.documents[new].key.clone(), new),
@@ -202,7 +212,7 @@ impl Store {
         mark(&mut self.live);
         let has_own_score = document.score != self.schema.default_score;
         count(&mut self.own_scores, has_own_score.into());
-        let mut entries = 1;
+        let (mut entries, mut records) = (1, 0);
         let fields = self.schema.fields.iter().zip(&mut self.columns);
         for ((definition, column), field) in fields.zip(0..=FieldId::MAX) {
             if definition.indexes_missing && document.lacks(field) {
@@ -222,9 +232,10 @@ impl Store {
                     let terms = document.terms(field);
                     count(&mut column.tokens, terms.tokens().into());
                     for (term, positions) in terms.distinct() {
-                        entries += 1;
+                        records += 1;
                         let repeats = |other| match other == id {
                             true => document::repeats(positions),
+                            false if !self.live.contains(other) => 0,
                             false => self.documents[other].terms(field).repeats(term),
                         };
                         match is_live {
@@ -236,7 +247,7 @@ impl Store {
                 FieldKind::Vector(_) => {}
             }
         }
-        entries * SEEK_STEPS
+        entries * SEEK_STEPS + records * if is_live { SEEK_STEPS } else { TERM_STEPS }
     }
 
     /// About the memory that [`Store::purge`] will free for the latest change.
@@ -257,7 +268,7 @@ impl Store {
                 .distinct()
                 .map(|(term, _)| self.lexicon.term(term))
                 .filter(|term| term.documents == 0)
-                .map(|term| size_of::<Term>() + term.text_bytes())
+                .map(|term| size_of::<Term>() + term.text_bytes() + size_of_val(&*term.lists))
                 .sum(),
             FieldKind::Numeric | FieldKind::Geo => 0,
         };
@@ -285,7 +296,7 @@ impl Store {
                 }
             }
         }
-        self.document_bytes -= self.documents.remove(old).memory_bytes();
+        self.free(old);
         entries * SEEK_STEPS / 2
     }
 

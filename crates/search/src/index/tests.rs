@@ -10,7 +10,7 @@ use base::layout::{Layout, Plain};
 
 use self::model::Model;
 use super::*;
-use crate::query::{Knn, Node, Proximity, VectorProbe, Word};
+use crate::query::{Knn, Node, Proximity, QueryOptions, VectorProbe, Word};
 use crate::source::Values;
 use crate::text::Language;
 
@@ -641,6 +641,45 @@ fn counts_and_tags_follow_the_live_documents_and_memory_is_returned() {
         emptied.push(index.counts().memory_bytes);
     }
     assert_eq!(emptied[1], emptied[2]);
+}
+
+#[test]
+fn sweeps_change_no_result_and_bound_the_garbage() {
+    const KEYS: usize = 600;
+    let rng = &mut Rng::new(83);
+    let (mut swept, mut documents, mut sweeps) = (index(FLAT), BTreeMap::new(), 0);
+    for round in 0..12_000 {
+        let mut text = || {
+            let mut word = || {
+                let kinds = 1 + rng.index(3000);
+                key(rng.index(kinds) / 10)
+            };
+            Values::Texts(vec![Vec::from_iter((0..30).map(|_| word())).join(&b' ')])
+        };
+        let document = document_of([(TITLE, text()), (BODY, text())]);
+        let (key, document) = (key(rng.index(KEYS)), rng.per_mille(800).then_some(document));
+        let before = swept.store.lexicon.stale_records;
+        swept.put(&key, document.clone());
+        documents.insert(key, document);
+        let stale = swept.store.lexicon.stale_records;
+        sweeps += usize::from(stale < before);
+        assert!(stale < 200_000 && swept.store.documents.end() < 6000);
+        if round % 5000 == 4999 {
+            swept.forget_before(u64::MAX);
+        }
+        // Compare while a sweep is running too.
+        if round % 3000 == 0 || stale < before && rng.per_mille(5) {
+            let mut rebuilt = index(FLAT);
+            (documents.iter()).for_each(|(key, it)| _ = rebuilt.put(key, it.clone()));
+            for text in ["k0", "k250", "k1 -k20", "k100|k290", "@body:k29*"] {
+                let query = QueryOptions::new(2).parse(text.as_bytes(), &swept.store.schema);
+                let selection = first(20, Order::Relevance, query.as_ref().unwrap());
+                let [one, other] = [&swept, &rebuilt].map(|it| Outcome::of(it, selection).found);
+                assert_eq!(one, other, "{text}");
+            }
+        }
+    }
+    assert!(sweeps > 500, "{sweeps}");
 }
 
 #[test]
