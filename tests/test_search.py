@@ -162,6 +162,24 @@ def test_documents_by_key_and_profiles(make_node, shards):
         assert (keys(connection), call("EXISTS", "d:1"), call("EXISTS", "other")) == ("d:2", 0, 1)
 
 
+@pytest.mark.parametrize("shards", [1, 4])
+def test_a_cursor_ends_when_it_is_deleted_or_its_index_is_dropped(make_node, shards):
+    with make_node(cluster__shards=shards).start().connect() as connection:
+        call = connection.call
+        call("FT.CREATE", "i", *SCHEMA)
+        for number in range(5):
+            call("HSET", f"d:{number}", "n", number)
+        one, two = (call("FT.AGGREGATE", "i", "*", "LOAD", 1, "n", "WITHCURSOR", "COUNT", 2)[1] for _ in range(2))
+        assert call("FT.CURSOR", "DEL", "i", one) == "OK"
+        assert error(connection, "FT.CURSOR", "DEL", "i", one) == "Cursor does not exist"
+        assert error(connection, "FT.CURSOR", "READ", "i", one) == "Cursor not found"
+        call("FT.ALIASADD", "alias", "i")
+        assert call("FT.CURSOR", "READ", "alias", two) == [[2, [b"n", b"2"], [b"n", b"3"]], two]
+        call("FT.DROPINDEX", "i")
+        for verb in ("READ", "DEL"):
+            assert error(connection, "FT.CURSOR", verb, "i", two) == "Unknown index name"
+
+
 def test_each_document_has_its_language(node):
     with node.connect() as connection:
         call = connection.call

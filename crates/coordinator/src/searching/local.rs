@@ -8,6 +8,7 @@ use std::sync::Arc;
 use base::Timestamp;
 use base::spare::GRANTED_BYTES;
 use engine::Reply;
+use engine::argument::{is, parse_integer};
 use engine::searching::{Call, Declined, LocalIndex, SHORT_STEPS};
 use keyspace::ShardState;
 use keyspace::indexes::{Maintained, definitions as stored};
@@ -88,6 +89,7 @@ impl LocalSearcher<'_> {
         let is_possible = match verb {
             _ if replicas.shards() == 0 => return Err(HeadStart::default()),
             Verb::List | Verb::Explain | Verb::ExplainCli => true,
+            Verb::Cursor => args.len() == 4 && is(args[1], "del"),
             Verb::Search | Verb::Aggregate | Verb::TagVals | Verb::Get | Verb::MGet => {
                 replicas.slot_map().shards() == 1
             }
@@ -100,7 +102,8 @@ impl LocalSearcher<'_> {
         match tried {
             Ok(_) => *self.spent_steps += spent_steps + CALL_STEPS,
             Err(mut head_start) if verb != Verb::List && !head_start.has_rows() => {
-                head_start.parsed = parsed(replicas, args[1]);
+                let name = args[1 + usize::from(verb == Verb::Cursor)];
+                head_start.parsed = parsed(replicas, name);
                 return Err(head_start);
             }
             Err(_) => {}
@@ -110,6 +113,14 @@ impl LocalSearcher<'_> {
 
     fn under_lease(&mut self, replicas: &impl Replicas, verb: Verb, args: &[&[u8]]) -> Tried {
         let view = (replicas.read(META, Freshness::Linearizable)).ok_or(Declined::NeedsShard)?;
+        if verb == Verb::Cursor {
+            // A deletion cannot be repeated, so the lease is checked before it.
+            let cursor = self.cursor(&view, args)?;
+            let is_deleted = view.still_valid() && view.indexes.cursors.delete(cursor);
+            return is_deleted
+                .then_some(Reply::Ok)
+                .ok_or_else(HeadStart::default);
+        }
         let tried = self.answer((&view, view.now()), verb, args);
         match tried {
             _ if !view.still_valid() => Err(HeadStart::default()),
@@ -175,6 +186,14 @@ impl LocalSearcher<'_> {
         };
         *self.spent_steps += steps - work.left();
         Ok(reply)
+    }
+
+    /// The id of the cursor that `FT.CURSOR` names, and the name of its index.
+    fn cursor<'a>(&self, state: &'a ShardState, args: &[&'a [u8]]) -> Tried<(u64, &'a str)> {
+        let defined = stored::resolve(state.settings(), args[2]).ok_or(Declined::NeedsShard)?;
+        let may_use = (self.may_use)(&index_of(state, defined)?.schema.prefixes, false);
+        let id = parse_integer(args[3]).filter(|_| may_use);
+        Ok((id.ok_or(Declined::NeedsShard)?.cast_unsigned(), defined.0))
     }
 
     fn list(&mut self, state: &ShardState) -> Tried {

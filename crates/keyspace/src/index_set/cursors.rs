@@ -1,6 +1,6 @@
 //! The rows of aggregations that clients have yet to read. The leader of shard 0 keeps them in memory, so any node can continue a cursor.
 //!
-//! A read-only request may run twice, so every call here is idempotent.
+//! A read-only request may run twice, so every call for one is idempotent.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -130,6 +130,13 @@ impl Cursors {
             EncodedRows::default()
         };
         self.advance(id, nonce, now, drop_rows).is_some()
+    }
+
+    /// Like [`Cursors::close`], for a caller that never retries.
+    pub fn delete(&self, (id, index): (u64, &str)) -> bool {
+        let mut table = lock(&self.0);
+        (table.all.get(&id)).is_some_and(|it| it.index == index && !it.rows.is_empty())
+            && table.remove(id).is_some()
     }
 
     /// Returns the rows that `take` removes as a page, unless the request is a retry or the cursor has ended.

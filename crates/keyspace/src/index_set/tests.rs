@@ -494,4 +494,6 @@ fn a_cursor_repeats_a_page_only_for_the_same_request() {
     let open_other = |id| cursors.open((id, "i"), rows(b"a"), (2, idle), (now, usize::MAX));
     assert!((0..Cursors::COUNT_MAX as u64).all(open_other) && !open_other(u64::MAX));
     assert!(cursors.close(id, 7, now) && open_other(u64::MAX));
+    let deleted = [id, (1, "other"), (1, "i"), (1, "i")].map(|it| cursors.delete(it));
+    assert_eq!(deleted, [false, false, true, false]);
 }
