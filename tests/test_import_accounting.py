@@ -258,23 +258,24 @@ def test_short_strings_share_commands_and_are_not_looked_up(node):
 def test_keys_of_an_uncertain_write_are_compared(node, own):
     for key in own:
         node.client().set(key, "own")
-    data = dump(*(string(f"key:{number}") for number in range(10)))
+    data = dump(*(string(f"key:{number}") for number in range(80)))
     with answering(node, [b"MSETNX", b"key:5"], b"-UNCERTAIN as after a failover\r\n") as relay:
         report = report_of(data, relay, code=3 if own else 0)
-    assert (report["keys"], report["present"]["count"]) == (10 - len(own), len(own))
+    assert (report["keys"], report["present"]["count"]) == (80 - len(own), len(own))
     assert [key for it in report["not_taken"] for key in it["examples"]] == own
-    assert (node.client().dbsize(), node.client().get("key:7")) == (10, "own" if own else "v")
+    assert (node.client().dbsize(), node.client().get("key:7")) == (80, "own" if own else "v")
 
 
 def test_a_key_that_a_file_has_twice_is_reported(node):
-    report = report_of(dump(string("first"), string("twice", "a"), string("twice", "b")), node, code=3)
-    assert (report["keys"], [it["examples"] for it in report["not_taken"]]) == (2, [["twice"]])
+    others = (string(f"key:{number}") for number in range(80))
+    report = report_of(dump(*others, string("twice", "a"), string("twice", "b")), node, code=3)
+    assert (report["keys"], [it["examples"] for it in report["not_taken"]]) == (81, [["twice"]])
 
 
 def test_strings_are_restored_if_the_user_may_not_set_them(node):
     node.client().execute_command("ACL", "SETUSER", "default", "-@write", "+restore")
-    assert report_of(dump(*(string(f"key:{number}") for number in range(10))), node)["keys"] == 10
-    assert node.client().dbsize() == 10
+    assert report_of(dump(*(string(f"key:{number}") for number in range(80))), node)["keys"] == 80
+    assert node.client().dbsize() == 80
 
 
 def test_without_eviction_only_keys_that_may_have_expired_are_checked(node):

@@ -13,6 +13,8 @@ use crate::link::Link;
 
 /// The limit for a key and its value together.
 const PAIR_BYTES_MAX: usize = 512;
+/// A node takes the keys of a shorter `MSETNX` for a family, which a resize would keep on one shard (ADR 40).
+const PAIRS_MIN: usize = 64;
 const FILTER_BITS: usize = 1 << 16;
 
 /// The command to use, if any. Across shards, `MSETNX` is slower than a `RESTORE` for each key.
@@ -25,8 +27,11 @@ pub(super) fn command(target: &mut Link<'_>, replaces: bool) -> Result<Option<&'
     let [Value::Bulk(text)] = &target.ask(0, &bytes, 1)?.replies[..] else {
         return Ok(None);
     };
-    let shards = fields(&String::from_utf8_lossy(text)).remove("shards");
-    Ok(shards.is_some_and(|it| it == "1").then_some("MSETNX"))
+    let info = fields(&String::from_utf8_lossy(text));
+    let has_one_shard = info.get("shards").is_some_and(|it| it == "1");
+    // This version takes the keys of every `MSETNX` for a family.
+    let is_old = (info.get("piccolo_version")).is_some_and(|it| it.starts_with("0.4."));
+    Ok((has_one_shard && !is_old).then_some("MSETNX"))
 }
 
 /// The arguments of one command.
@@ -60,9 +65,9 @@ impl<'s> Strings<'s> {
         true
     }
 
-    /// Appends the request; false if there is no key.
+    /// Appends the request; false if there are too few keys for it.
     pub(super) fn request(&self, command: &str, out: &mut Vec<u8>) -> bool {
-        if self.pairs.is_empty() {
+        if self.pairs.len() < PAIRS_MIN {
             return false;
         }
         encode::array_header(out, 1 + 2 * self.pairs.len());

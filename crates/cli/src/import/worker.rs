@@ -438,10 +438,16 @@ impl<'s> Worker<'s> {
             |it: &Item<'_>| it.size_bytes() <= UNMEASURED_BYTES_MAX && it.overflow.is_empty();
         let mut bytes = self.take_buffer(items.iter().filter(|it| is_small(it)));
         let mut strings = Strings::with_capacity(items.len());
-        let mut ways = Vec::with_capacity(items.len());
+        let mut joined = Vec::with_capacity(items.len());
         for item in items.iter() {
             let may_join = self.strings_command.is_some() && matches!(item.expiry, Expiry::Never);
-            ways.push(if may_join && strings.add(item.key, item.value()) {
+            joined.push(may_join && strings.add(item.key, item.value()));
+        }
+        let has_strings = (self.strings_command).is_some_and(|it| strings.request(it, &mut bytes));
+        drop(strings);
+        let mut ways = Vec::with_capacity(items.len());
+        for (item, has_joined) in items.iter().zip(joined) {
+            ways.push(if has_strings && has_joined {
                 Sent::AmongStrings
             } else if is_small(item) && item.request(self.replace, self.clocks, &mut bytes) {
                 Sent::Alone
@@ -449,20 +455,18 @@ impl<'s> Worker<'s> {
                 Sent::No
             });
         }
-        let has_strings = (self.strings_command).is_some_and(|it| strings.request(it, &mut bytes));
-        drop(strings);
         let count = ways.iter().filter(|it| **it == Sent::Alone).count() + usize::from(has_strings);
-        let mut answers = self.ask(db, bytes, count)?;
-        let of_strings = answers.replies.pop_if(|_| has_strings);
-        if let Some(Value::Error(text)) = &of_strings
+        let answers = self.ask(db, bytes, count)?;
+        let (mut ways, mut replies) = (ways.into_iter(), answers.replies.iter());
+        let of_strings = has_strings.then(|| replies.next()).flatten();
+        if let Some(Value::Error(text)) = of_strings
             && !matches!(verdict(text), Verdict::Later { .. })
         {
             self.strings_command = None;
         }
-        let (mut ways, mut replies) = (ways.into_iter(), answers.replies.iter());
         items.retain_mut(|item| {
             let reply = match ways.next() {
-                Some(Sent::AmongStrings) => of_strings.as_ref(),
+                Some(Sent::AmongStrings) => of_strings,
                 Some(Sent::Alone) => replies.next(),
                 _ => return true,
             };

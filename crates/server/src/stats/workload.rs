@@ -16,6 +16,8 @@ const HALF_LIFE_SECONDS: u64 = 1800;
 /// many seconds.
 const PERIOD_SECONDS: u64 = 4;
 const SPANNING_MIN: u64 = 8;
+/// An `MSETNX` with more arguments loads data, as `piccolo import` does, and does not show which keys are used together.
+const BULK_ARGS: usize = 128;
 
 /// The samplers of one core.
 #[derive(Debug, Default)]
@@ -55,8 +57,9 @@ impl Samplers {
 fn sample(spec: &Spec, args: &[&[u8]], slots: &SlotMap) -> Sample {
     // Sample only the first key of a command such as `MSET` or `DEL`. Each shard runs its part of those independently, so their keys need
     // not be placed together.
-    let is_divisible =
-        matches!(spec.split, Split::ByKey(_)) || spec.has(Traits::SPLIT_IN_TRANSACTION);
+    let is_divisible = matches!(spec.split, Split::ByKey(_))
+        || spec.has(Traits::SPLIT_IN_TRANSACTION)
+        || spec.has(Traits::DIVISIBLE) && args.len() > BULK_ARGS;
     let keys = spec
         .key_positions(args)
         .take(if is_divisible { 1 } else { usize::MAX });
