@@ -259,11 +259,16 @@ impl<'d> Occurrences<'d> {
         self.add_places(self.positions, places);
     }
 
-    /// Prefetches what [`Occurrences::add_all_places`] reads first.
+    /// Reads what [`Occurrences::add_all_places`] needs first, and returns bits that depend on it.
     #[inline]
-    pub(super) fn prefetch_places(&self) {
-        prefetch(self.positions.as_ptr());
-        prefetch(self.ends.as_ptr_range().end);
+    pub(super) fn read_ahead(&self) -> u32 {
+        self.positions.first().unwrap_or(&0) ^ self.start.unwrap_or(&0)
+    }
+
+    /// Makes its places count from its own field, which saves a cache line.
+    #[inline]
+    pub(super) fn ignore_earlier_fields(&mut self) {
+        self.start = None;
     }
 
     /// Prefetches what [`Occurrences::narrow`] reads if that guess is good.

@@ -13,7 +13,7 @@ pub(super) const GROUP_DOCUMENTS: usize = 32;
 const SHARE_BITS: u32 = 16;
 
 pub(super) struct Finder {
-    field: FieldId,
+    pub(super) field: FieldId,
     term: TermId,
     /// The share of a document's terms that were before this one in the last group. It affects only the speed.
     share: Option<usize>,

@@ -1,5 +1,7 @@
 //! The check of a phrase or a slop in many live documents, if its clauses have only a few terms.
 
+use std::hint::black_box;
+
 use roaring::RoaringBitmap;
 
 use super::DocumentId;
@@ -69,13 +71,18 @@ impl Phrase {
         let (mut candidates, mut buffer) = (candidates.iter(), [0; GROUP_DOCUMENTS]);
         let (mut group, mut found) = (Vec::new(), vec![Vec::new(); self.finders.len()]);
         let (mut places, mut kept) = (Places::default(), Vec::new());
+        let is_in_one_field = (self.finders.windows(2)).all(|it| it[0].field == it[1].field);
         while let ids @ [_, ..] = &*candidates.next_many(&mut buffer) {
             group.clear();
             group.extend(ids.iter().map(|id| &store.documents[*id]));
             group.iter().for_each(|it| it.prefetch());
             for (finder, found) in self.finders.iter_mut().zip(&mut found) {
                 finder.find(&group, found);
-                found.iter().for_each(|it| it.prefetch_places());
+                if is_in_one_field {
+                    found.iter_mut().for_each(|it| it.ignore_earlier_fields());
+                }
+                // These are loads, because a processor may drop prefetches that come in such a burst.
+                black_box(found.iter().fold(0, |bits, it| bits ^ it.read_ahead()));
             }
             for (at, id) in ids.iter().enumerate() {
                 places.clear();
