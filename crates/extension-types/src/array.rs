@@ -90,7 +90,7 @@ impl Array {
     /// The elements between two indexes, inclusive. They descend if `from` is the higher one.
     #[inline]
     pub fn scan(&self, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
-        tree::scan(self.root.as_ref(), from, to)
+        tree::Scan::new(self.root.as_ref(), from, to)
     }
 
     /// Sets elements in turn, and returns how many indexes were unused. Ascending indexes are fastest.

@@ -336,34 +336,59 @@ fn split<'s, 'a>(elements: &'s [Element<'a>], pivot: u64) -> [&'s [Element<'a>];
 }
 
 /// The elements from one index to another, in that direction.
-#[inline]
-pub(super) fn scan(root: Option<&Node>, from: u64, to: u64) -> impl Iterator<Item = Element<'_>> {
-    // The rest of the current leaf: its bytes when ascending, and a stack of its elements when descending.
-    let (mut packed, mut first, mut stack) = (&[][..], 0, Vec::new());
-    let mut next = Some(from);
-    std::iter::from_fn(
-        #[inline(always)]
-        move || {
-            loop {
-                if let Some(element) = stack.pop() {
-                    return Some(element);
-                }
-                if !packed.is_empty() {
-                    return take_element(&mut packed, first).filter(|it| it.0 <= to);
-                }
-                let (root, at) = root.zip(next)?;
-                if from <= to {
-                    let leaf = root.leaf_at(at);
-                    (packed, first) = (leaf.packed_from(at), leaf.first);
-                    next = (leaf.last < to.min(root.last)).then(|| leaf.last + 1);
-                } else {
-                    let leaf = root.leaf_before(at);
-                    stack = leaf.elements_in(&(to..=at));
-                    next = (leaf.first > to.max(root.first)).then(|| leaf.first - 1);
-                }
+pub(super) struct Scan<'a> {
+    root: Option<&'a Node>,
+    /// The index at which the next leaf is entered.
+    next: Option<u64>,
+    to: u64,
+    ascends: bool,
+    /// When ascending, the remaining bytes of the current leaf, and its first index.
+    packed: &'a [u8],
+    first: u64,
+    /// When descending, its remaining elements.
+    stack: Vec<Element<'a>>,
+}
+
+impl<'a> Scan<'a> {
+    #[inline(always)]
+    pub(super) fn new(root: Option<&'a Node>, from: u64, to: u64) -> Scan<'a> {
+        Scan {
+            root,
+            next: Some(from),
+            to,
+            ascends: from <= to,
+            packed: &[],
+            first: 0,
+            stack: Vec::new(),
+        }
+    }
+}
+
+impl<'a> Iterator for Scan<'a> {
+    type Item = Element<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Element<'a>> {
+        let to = self.to;
+        loop {
+            if !self.packed.is_empty() {
+                return take_element(&mut self.packed, self.first).filter(|it| it.0 <= to);
             }
-        },
-    )
+            if let Some(element) = self.stack.pop() {
+                return Some(element);
+            }
+            let (root, at) = self.root.zip(self.next)?;
+            if self.ascends {
+                let leaf = root.leaf_at(at);
+                (self.packed, self.first) = (leaf.packed_from(at), leaf.first);
+                self.next = (leaf.last < to.min(root.last)).then(|| leaf.last + 1);
+            } else {
+                let leaf = root.leaf_before(at);
+                self.stack = leaf.elements_in(&(to..=at));
+                self.next = (leaf.first > to.max(root.first)).then(|| leaf.first - 1);
+            }
+        }
+    }
 }
 
 impl Defrag for Node {

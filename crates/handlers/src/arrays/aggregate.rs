@@ -56,7 +56,7 @@ impl Number {
     }
 
     /// The sum; `None` is NaN.
-    #[inline(always)]
+    #[inline]
     fn plus(self, other: Number) -> Option<Number> {
         if let (Number::Integer(one), Number::Integer(other)) = (self, other)
             && let Some(sum) = one.checked_add(other)
@@ -66,7 +66,6 @@ impl Number {
         self.float().add_ieee(other.float()).map(Number::Float)
     }
 
-    #[inline(always)]
     fn compare(self, other: Number) -> Ordering {
         match (self, other) {
             (Number::Integer(one), Number::Integer(other)) => one.cmp(&other),
@@ -74,7 +73,6 @@ impl Number {
         }
     }
 
-    #[inline(always)]
     fn truncate(self) -> Option<i64> {
         match self {
             Number::Integer(integer) => Some(integer),
@@ -84,35 +82,44 @@ impl Number {
 }
 
 /// Combines the numbers among `values`, until `combine` returns `None`. `start` takes each number until it returns the first result. The
-/// outer `None` of the result means that it never did.
+/// outer `None` of the result means that it never did. `of_integers` is a shortcut for `combine`, which it may decline.
 #[inline(always)]
-fn reduce<'v, T>(
+fn reduce<'v>(
     values: impl Iterator<Item = (u64, &'v [u8])>,
     meter: &Meter,
-    start: impl Fn(Number) -> Option<T>,
-    combine: impl Fn(T, Number) -> Option<T>,
-) -> Option<Option<T>> {
-    let (mut result, mut steps, mut has_failed) = (None, 0, false);
+    start: impl Fn(Number) -> Option<Number>,
+    of_integers: impl Fn(i64, i64) -> Option<i64>,
+    combine: impl Fn(Number, Number) -> Option<Number>,
+) -> Option<Option<Number>> {
+    // While the result is an integer, only `integer` is current, which stays in a register.
+    let (mut result, mut integer, mut steps, mut has_failed) = (None, None, 0, false);
     for (_, value) in values {
         steps += 2 * Meter::VISIT + value.len() as u64 / 64;
-        let number = match number_of(value) {
-            Some(integer) => Number::Integer(integer),
-            None => match float(value, meter) {
-                Some(float) => Number::Float(float),
-                None => continue,
-            },
-        };
-        let Some(before) = result else {
-            result = start(number);
+        let parsed = number_of(value);
+        if let (Some(one), Some(other)) = (integer, parsed)
+            && let Some(next) = of_integers(one, other)
+        {
+            integer = Some(next);
+            continue;
+        }
+        let Some(number) =
+            (parsed.map(Number::Integer)).or_else(|| float(value, meter).map(Number::Float))
+        else {
             continue;
         };
-        result = combine(before, number);
-        if result.is_none() {
+        let before = integer.map(Number::Integer).or(result);
+        result = before.map_or_else(|| start(number), |before| combine(before, number));
+        integer = match result {
+            Some(Number::Integer(integer)) => Some(integer),
+            _ => None,
+        };
+        if before.is_some() && result.is_none() {
             has_failed = true;
             break;
         }
     }
     meter.add(1, steps);
+    let result = integer.map(Number::Integer).or(result);
     (has_failed || result.is_some()).then_some(result)
 }
 
@@ -167,7 +174,7 @@ pub(super) fn arop<'k>(
             Some(count.into())
         }
         Operation::Sum => {
-            let sum = reduce(values, meter, Some, Number::plus);
+            let sum = reduce(values, meter, Some, i64::checked_add, Number::plus);
             sum.map(|sum| sum.map_or(Reply::bulk(b"nan"), number_reply))
         }
         Operation::Extreme(order) => {
@@ -175,14 +182,23 @@ pub(super) fn arop<'k>(
                 true => Some(next),
                 false => Some(best),
             };
-            let best = reduce(values, meter, Some, better);
+            let of_integers = |best: i64, next: i64| match order {
+                Ordering::Less => Some(best.min(next)),
+                _ => Some(best.max(next)),
+            };
+            let best = reduce(values, meter, Some, of_integers, better);
             best.flatten().map(number_reply)
         }
         Operation::Bitwise(combine) => {
-            let add =
-                |bits, next: Number| Some(next.truncate().map_or(bits, |it| combine(bits, it)));
-            let bits = reduce(values, meter, Number::truncate, add);
-            bits.flatten().map(Reply::Integer)
+            let start = |first: Number| first.truncate().map(Number::Integer);
+            let add = |bits: Number, next: Number| match bits.truncate().zip(next.truncate()) {
+                Some((bits, next)) => Some(Number::Integer(combine(bits, next))),
+                None => Some(bits),
+            };
+            let bits = reduce(values, meter, start, |a, b| Some(combine(a, b)), add);
+            bits.flatten()
+                .and_then(Number::truncate)
+                .map(Reply::Integer)
         }
     };
     Ok(reply.unwrap_or(Reply::Null))
