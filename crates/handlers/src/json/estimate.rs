@@ -23,6 +23,8 @@ use super::output::{Format, Get};
 
 /// The most steps that a time estimate spends on evaluating a path.
 const TRIAL_STEPS: usize = 100_000;
+/// A recursive descent from the root of a document with more nodes counts as slow. Its trial would take about as long as the call.
+const DESCENT_NODES: usize = 2000;
 /// If `growth` cannot count a path's matches, it assumes that writing a value of up to this size at most doubles the document.
 const SHORT_VALUE_BYTES: usize = 256;
 /// The effort of one `Work` step, and of parsing or scanning a byte.
@@ -123,6 +125,9 @@ fn of_path(root: Option<View<'_>>, path: &[u8], of_match: impl Fn(View<'_>) -> u
         if walk + text_bytes / 2 * each < SHORT_BYTES {
             return walk + text_bytes / BYTES_PER_MATCH * each;
         }
+    }
+    if path.starts_with(b"$..") && root.size().nodes > DESCENT_NODES {
+        return SLOW;
     }
     let mut work = Work::within(TRIAL_STEPS);
     select(root, path, &mut work).map_or(SLOW, |matches| {
