@@ -37,13 +37,10 @@ fn a_layer_beyond_the_memory_ceiling_is_refused_without_a_change() {
 fn estimates_follow_the_allocation_and_only_changes_raise_events() {
     let (mut process, db) = (InProcess::new(Timestamp::ZERO), Db::default());
     process.keyspace.events.want(Classes::ALL);
-    let many = format!("bf.madd big{}", " a".repeat(200));
     for (call, is_long, events) in [
-        ("bf.reserve big 0.01 5000000", false, "bf.reserve"),
-        ("bf.reserve big 0.01 5000000", false, ""),
+        ("bf.reserve big 0.01 5000000", true, "bf.reserve"),
+        ("bf.reserve big 0.01 5000000", true, ""),
         ("bf.add big a", false, "bf.add"),
-        // That many items could be the first to write to most pages.
-        (many.as_str(), true, ""),
         ("bf.insert big capacity 5000000 items a", false, ""),
         ("bf.loadchunk big 2 x", false, "bf.loadchunk"),
         (

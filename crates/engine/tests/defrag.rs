@@ -26,7 +26,7 @@ const SHAPES: &[(usize, &str)] = &[
     (1000, "json.set k $ [] nx, json.arrappend k $ \"@\""),
     (400, "json.set {k}# $ \"@\""),
     (1000, "arset k # @"),
-    (300, "bf.insert k capacity 200000 items #"),
+    (1, "bf.reserve k 0.01 200000"),
     (100, "vadd k values 2 1 # # ef 1 setattr @@@@@@@@"),
 ];
 

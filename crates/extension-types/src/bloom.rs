@@ -10,7 +10,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use self::bits::{Bits, PAGE_BYTES};
+use self::bits::Bits;
 pub use self::header::{Header, Layer, Refusal};
 pub use self::storage::TYPE;
 use crate::murmur;
@@ -47,14 +47,6 @@ impl Bloom {
     /// Its parameters.
     pub fn header(&self) -> &Header {
         &self.header
-    }
-
-    /// The most bytes that adding that many items allocates for the unwritten pages of the last layer.
-    pub fn first_write_bytes(&self, items: usize) -> usize {
-        let last = self.header.layers.last().zip(self.arrays.last());
-        last.map_or(0, |(layer, bits)| {
-            PAGE_BYTES * bits.unwritten_pages().min(items * layer.hashes as usize)
-        })
     }
 
     /// The first hash seeds the second.

@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         categories: FAST,
         growth: Growth::Adds(reserve_growth),
         unpredicted: |_, _, _, _| usize::MAX,
-        cost: Cost::Arguments,
+        cost: Cost::Of(estimates!(reserve_cost)),
         ..WRITE
     }
     .command(875, writes!(reserve)),
@@ -239,12 +239,9 @@ fn adding_steps(header: &Header, (items, new): (usize, usize), probed: usize) ->
     tested * probe_steps(&grown) + new as u64 * hashes * (probe_steps(&grown) + SET_STEPS)
 }
 
-fn stored_filter<'k>(keyspace: &'k Keyspace, db: Db, key: &[u8]) -> Option<&'k Bloom> {
-    (keyspace.entry(db, key)?.extension()? as &dyn Any).downcast_ref()
-}
-
 fn stored<'k>(keyspace: &'k Keyspace, db: Db, key: &[u8]) -> Option<&'k Header> {
-    stored_filter(keyspace, db, key).map(Bloom::header)
+    let value = keyspace.entry(db, key)?.extension()?;
+    Some((value as &dyn Any).downcast_ref::<Bloom>()?.header())
 }
 
 /// An upper bound on the steps of a call. `len` is the encoded length of all commands in the same batch, which may add items to the filter
@@ -309,10 +306,8 @@ fn estimate(
     let Some(entry) = keyspace.entry(db, key) else {
         return of_new(0);
     };
-    let (cost, bytes) = stored_filter(keyspace, db, key).map_or((0, 0), |filter| {
-        let (cost, bytes) = of_header(filter.header(), filter.header().data_bytes());
-        (cost + filter.first_write_bytes(items), bytes)
-    });
+    let (cost, bytes) =
+        stored(keyspace, db, key).map_or((0, 0), |it| of_header(it, it.data_bytes()));
     // An earlier command of a transaction may delete the key, so also consider the cost of creating a new filter. The cost of that deletion
     // already covers as many bytes as the key holds now, so those are subtracted.
     (cost.max(of_new(entry.data_bytes()).0), bytes)
@@ -342,6 +337,12 @@ fn may_create_large(args: &[&[u8]]) -> bool {
 
 fn insert_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {
     estimate_insert(args, keyspace, db).map_or(0, |(_, bytes)| bytes)
+}
+
+fn reserve_cost(args: &[&[u8]], _: &Keyspace, _: Db) -> usize {
+    Options::of_reserve(args)
+        .and_then(|it| it.header())
+        .map_or(0, |it| it.data_bytes())
 }
 
 fn reserve_growth(args: &[&[u8]], keyspace: &Keyspace, db: Db) -> usize {

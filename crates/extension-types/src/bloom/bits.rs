@@ -1,6 +1,4 @@
 //! A bit array in copy-on-write pages. Setting a bit in a clone copies one page and the pointers of one group, 4 KiB each.
-//!
-//! A page of zeros is allocated by its first change, like one that a clone shares. Sizes and limits count it from the start.
 
 use std::sync::Arc;
 
@@ -8,38 +6,23 @@ use std::sync::Arc;
 pub(super) const PAGE_BYTES: usize = 4080;
 const GROUP_PAGES: usize = 256;
 
-/// `None` until it is written.
-type Page = Option<Arc<[u8]>>;
-
-static ZEROS: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
+type Page = Arc<[u8]>;
 
 /// Only the last page and the last group may be short. Indexes must be in range.
 #[derive(Clone, Default)]
 pub(super) struct Bits {
     groups: Vec<Arc<Vec<Page>>>,
     len_bytes: usize,
-    unwritten_pages: usize,
 }
 
 impl Bits {
+    /// Writes every page, so that the node's memory checks see the whole size at once.
     pub(super) fn zeroed(len_bytes: usize) -> Bits {
-        let pages = len_bytes.div_ceil(PAGE_BYTES);
-        let mut groups = Vec::with_capacity(pages.div_ceil(GROUP_PAGES));
-        if pages >= GROUP_PAGES {
-            groups.resize(pages / GROUP_PAGES, Arc::new(vec![None; GROUP_PAGES]));
+        let mut bits = Bits::default();
+        while bits.len_bytes < len_bytes {
+            bits.push_page(&[0; PAGE_BYTES][..PAGE_BYTES.min(len_bytes - bits.len_bytes)]);
         }
-        if !pages.is_multiple_of(GROUP_PAGES) {
-            groups.push(Arc::new(vec![None; pages % GROUP_PAGES]));
-        }
-        Bits {
-            groups,
-            len_bytes,
-            unwritten_pages: pages,
-        }
-    }
-
-    pub(super) fn unwritten_pages(&self) -> usize {
-        self.unwritten_pages
+        bits
     }
 
     pub(super) fn len_bytes(&self) -> usize {
@@ -47,18 +30,19 @@ impl Bits {
     }
 
     pub(super) fn push_page(&mut self, page: &[u8]) {
-        let new = Some(page.into());
         match self.groups.last_mut() {
-            Some(group) if group.len() < GROUP_PAGES => Arc::make_mut(group).push(new),
-            _ => self.groups.push(Arc::new(vec![new])),
+            Some(group) if group.len() < GROUP_PAGES => Arc::make_mut(group).push(page.into()),
+            _ => self.groups.push(Arc::new(vec![page.into()])),
         }
         self.len_bytes += page.len();
     }
 
     pub(super) fn page(&self, index: usize) -> Option<&[u8]> {
-        let group = self.groups.get(index / GROUP_PAGES)?;
-        let page = group.get(index % GROUP_PAGES)?.as_deref();
-        Some(page.unwrap_or_else(|| zeros(self.len_bytes, index)))
+        Some(
+            self.groups
+                .get(index / GROUP_PAGES)?
+                .get(index % GROUP_PAGES)?,
+        )
     }
 
     /// The bytes from an offset to the end of its page.
@@ -71,11 +55,7 @@ impl Bits {
     fn tail_mut(&mut self, offset: usize) -> &mut [u8] {
         let index = offset / PAGE_BYTES;
         let group = Arc::make_mut(&mut self.groups[index / GROUP_PAGES]);
-        let page = group[index % GROUP_PAGES].get_or_insert_with(|| {
-            self.unwritten_pages -= 1;
-            zeros(self.len_bytes, index).into()
-        });
-        &mut Arc::make_mut(page)[offset % PAGE_BYTES..]
+        &mut Arc::make_mut(&mut group[index % GROUP_PAGES])[offset % PAGE_BYTES..]
     }
 
     pub(super) fn get(&self, bit: u64) -> bool {
@@ -112,17 +92,10 @@ impl Bits {
     #[cfg(test)]
     pub(super) fn unshared_bytes(&self) -> usize {
         let groups = self.groups.iter().filter(|it| Arc::strong_count(it) == 1);
-        let of_page = |page: &Page| {
-            let unshared = page.as_ref().filter(|it| Arc::strong_count(it) == 1);
-            size_of::<Page>() + unshared.map_or(0, |it| it.len())
-        };
+        let of_page =
+            |it: &Page| size_of::<Page>() + usize::from(Arc::strong_count(it) == 1) * it.len();
         size_of_val(&self.groups[..]) + groups.flat_map(|it| it.iter()).map(of_page).sum::<usize>()
     }
-}
-
-/// The content of an unwritten page of an array of `len_bytes`.
-fn zeros(len_bytes: usize, index: usize) -> &'static [u8] {
-    &ZEROS[..PAGE_BYTES.min(len_bytes - index * PAGE_BYTES)]
 }
 
 base::defrag_fields!(Bits: groups);

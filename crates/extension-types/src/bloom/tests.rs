@@ -89,19 +89,6 @@ fn adding_to_a_shared_filter_of_500_mb_copies_under_80_kb() {
 }
 
 #[test]
-fn pages_are_allocated_by_their_first_write() {
-    let mut filter = filter(10_000_000, 2);
-    let (all, most) = (
-        filter.first_write_bytes(1 << 20),
-        filter.first_write_bytes(1),
-    );
-    assert!(all >= filter.bytes && filter.arrays[0].unshared_bytes() < 5000);
-    assert_eq!(filter.add(b"item"), Ok(true));
-    assert!((1..=most).contains(&(all - filter.first_write_bytes(1 << 20))));
-    assert_eq!(filter.data_bytes(), filter.header().data_bytes());
-}
-
-#[test]
 fn pieces_and_sizes_are_fixed() {
     let mut filter = filter(2, 2000);
     for item in [b"a", b"b", b"c"] {
