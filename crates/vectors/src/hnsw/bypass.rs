@@ -11,6 +11,8 @@ use crate::store::Store;
 const PARTNERS: usize = 32;
 /// The most replacements that are compared for a remaining link.
 const REPLACEMENTS: usize = 6;
+/// The most candidates that are looked up among a node's links. Those that it has already cost no distance, so nothing else bounds that work.
+const EXAMINED: usize = 4 * PARTNERS;
 
 impl Hnsw {
     /// Links each neighbour of a condemned node with the nearest other one, on one level. Returns the distances computed.
@@ -53,10 +55,11 @@ impl Hnsw {
         self.is_node(id) && (store.owner(id).is_some() || self.slot(id).twins > 0)
     }
 
-    /// Those of the candidates that a node could gain a link to.
+    /// Those of the first candidates that a node could gain a link to.
     fn new_targets(&self, node: u32, level: u8, candidates: &[u32]) -> impl Iterator<Item = u32> {
         let targets = self.links.get(node, level);
-        (candidates.iter().copied()).filter(move |it| *it != node && !targets.contains(it))
+        (candidates.iter().copied().take(EXAMINED))
+            .filter(move |it| *it != node && !targets.contains(it))
     }
 
     /// Removes the link to `old`, if there is one. Then adds one to `new`, if it is absent and fits.
@@ -69,6 +72,7 @@ impl Hnsw {
     }
 }
 
+/// A search that finds no candidate counts as one distance.
 fn nearest(
     store: &Store,
     node: u32,
@@ -77,5 +81,37 @@ fn nearest(
 ) -> Option<u32> {
     let distances = store.distances(store.vector(node), candidates);
     let neighbours = distances.map(|(node, distance)| Neighbour { distance, node });
-    Some(neighbours.inspect(|_| *spent += 1).min()?.node)
+    let nearest = neighbours.inspect(|_| *spent += 1).min();
+    *spent += usize::from(nearest.is_none());
+    Some(nearest?.node)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Link, Linked, Quantization, Repair, Shape};
+
+    #[test]
+    fn a_repair_among_nodes_that_all_link_to_each_other_is_charged() {
+        let mut linked = Linked::new(Shape {
+            dimensions: 2,
+            quantization: Quantization::None,
+            links: 4,
+        });
+        for id in 0..9_u32 {
+            let (vector, _) = Quantization::None.encode(&[1.0, id as f32]).unwrap();
+            let links = (0..id).flat_map(|other| {
+                [false, true].map(|is_incoming| Link {
+                    other,
+                    level: 0,
+                    is_incoming,
+                })
+            });
+            linked.adopt(&vector, 0, &Vec::from_iter(links));
+        }
+        linked.remove(8);
+        // Each of the others finds no partner, is visited by the round, and finds no replacement.
+        assert!(linked.repair(Repair::Quick) >= 3 * 8);
+        assert_eq!(linked.removed(), 0);
+        assert!((0..8).all(|id| linked.neighbours(id)[0].len() == 7));
+    }
 }
