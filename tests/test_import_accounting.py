@@ -272,6 +272,13 @@ def test_a_key_that_a_file_has_twice_is_reported(node):
     assert (report["keys"], [it["examples"] for it in report["not_taken"]]) == (81, [["twice"]])
 
 
+@pytest.mark.parametrize(("options", "code", "value"), [([], 3, "a"), (["--replace"], 0, "b")])
+def test_a_short_string_does_not_overtake_an_earlier_key_of_its_name(node, options, code, value):
+    others = (string(f"key:{number}") for number in range(80))
+    report_of(dump(*others, string("twice", "a", HOUR), string("twice", "b")), node, *options, code=code)
+    assert node.client().get("twice") == value
+
+
 def test_strings_are_restored_if_the_user_may_not_set_them(node):
     node.client().execute_command("ACL", "SETUSER", "default", "-@write", "+restore")
     assert report_of(dump(*(string(f"key:{number}") for number in range(80))), node)["keys"] == 80

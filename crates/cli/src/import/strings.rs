@@ -37,7 +37,7 @@ pub(super) fn command(target: &mut Link<'_>, replaces: bool) -> Result<Option<&'
 /// The arguments of one command.
 pub(super) struct Strings<'s> {
     pairs: Vec<(&'s [u8], Cow<'s, [u8]>)>,
-    /// One bit for each hash of a key. The command would not report a key that the file has twice.
+    /// Two bits for each hash of a key. The command would not report a key that the file has twice.
     filter: [u64; FILTER_BITS / 64],
 }
 
@@ -49,18 +49,22 @@ impl<'s> Strings<'s> {
         }
     }
 
-    /// Adds a key with its RDB value. Returns false if that is no short string, or if the key may have been added before.
+    /// Notes a key of the piece, whatever its value. Returns false if it may have been noted before.
+    pub(super) fn note(&mut self, key: &[u8]) -> bool {
+        let hash = xxh3_64(key);
+        let word = &mut self.filter[(hash >> 12) as usize % (FILTER_BITS / 64)];
+        let mask = (1_u64 << (hash % 64)) | (1_u64 << ((hash >> 6) % 64));
+        let is_new = *word & mask != mask;
+        *word |= mask;
+        is_new
+    }
+
+    /// Adds a new key with its RDB value. Returns false if that is no short string.
     pub(super) fn add(&mut self, key: &'s [u8], value: &'s [u8]) -> bool {
         let bytes_max = PAIR_BYTES_MAX.checked_sub(key.len());
         let Some(string) = bytes_max.and_then(|max| rdb::read_string(value, max)) else {
             return false;
         };
-        let bit = xxh3_64(key) as usize % FILTER_BITS;
-        let (word, mask) = (&mut self.filter[bit / 64], 1 << (bit % 64));
-        if *word & mask != 0 {
-            return false;
-        }
-        *word |= mask;
         self.pairs.push((key, string));
         true
     }

@@ -441,7 +441,8 @@ impl<'s> Worker<'s> {
         let mut joined = Vec::with_capacity(items.len());
         for item in items.iter() {
             let may_join = self.strings_command.is_some() && matches!(item.expiry, Expiry::Never);
-            joined.push(may_join && strings.add(item.key, item.value()));
+            // The strings are sent first, so only the first of two equal keys may be among them.
+            joined.push(strings.note(item.key) && may_join && strings.add(item.key, item.value()));
         }
         let has_strings = (self.strings_command).is_some_and(|it| strings.request(it, &mut bytes));
         drop(strings);
