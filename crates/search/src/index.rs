@@ -412,11 +412,16 @@ impl Index {
     /// Frees the documents that were replaced until that sequence. Searches that began earlier [may differ](Index::may_differ) then.
     /// Also continues to remove them from the postings. Returns the steps taken.
     pub fn forget_before(&mut self, sequence: u64) -> u64 {
-        let steps: u64 = (self.remembered_since()..sequence.min(self.sequence))
+        self.forget_without_sweep(sequence) + self.store.sweep_idle()
+    }
+
+    /// As [`Index::forget_before`], but leaves the postings as they are.
+    pub fn forget_without_sweep(&mut self, sequence: u64) -> u64 {
+        let steps = (self.remembered_since()..sequence.min(self.sequence))
             .map(|_| self.forget_oldest())
             .sum();
         self.changes.shrink_to(2 * self.changes.len());
-        steps + self.store.sweep_idle()
+        steps
     }
 
     /// Whether [`Index::forget_before`] has anything to do.

@@ -91,10 +91,16 @@ impl Registry {
 
     /// Makes each index discard the past changes that it retains, up to the change number that `until` returns for that index.
     pub(super) fn forget(&mut self, until: impl Fn(&mut Maintained) -> u64) {
+        /// After so many steps, the other indexes leave the sweep of their postings to a later call.
+        const SWEEP_STEPS_MAX: u64 = 2_000_000;
+        let mut sweep_steps = 0;
         for name in self.changed.clone() {
             self.change(&name, |it| {
                 let sequence = until(it);
-                it.index.forget_before(sequence)
+                it.index.forget_without_sweep(sequence);
+                if sweep_steps < SWEEP_STEPS_MAX {
+                    sweep_steps += it.index.forget_before(sequence);
+                }
             });
         }
     }

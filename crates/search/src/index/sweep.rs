@@ -45,7 +45,7 @@ struct Sweep {
     /// A bit for each number, which is set for those.
     bits: Vec<u64>,
     next_term: TermId,
-    /// The work for each entry of new garbage. So it ends before that is half of the garbage that it removes.
+    /// The work for each entry of new garbage. So it ends before that is half of the garbage that it removes, or of [`GARBAGE_MIN`].
     pace: u64,
 }
 
@@ -98,7 +98,8 @@ impl Store {
     fn begin_sweep(&mut self) -> Box<Sweep> {
         let visits = u64::from(self.lexicon.end()) + self.garbage.waiting.len() as u64;
         let work = self.lexicon.records + self.lexicon.stale_records + VISIT_ENTRIES * visits;
-        let pace = 2 * work.div_ceil(self.garbage_entries());
+        // An idle index begins with little garbage, and the next removal must not get all the work.
+        let pace = 2 * work.div_ceil(self.garbage_entries().max(GARBAGE_MIN));
         let ids = mem::take(&mut self.garbage.waiting);
         let mut bits = vec![0; self.documents.end().div_ceil(u64::BITS) as usize];
         (ids.iter()).for_each(|id| bits[(id / u64::BITS) as usize] |= 1 << (id % u64::BITS));
