@@ -403,7 +403,7 @@ pub(crate) async fn unlink(
     outcome.unwrap_or_else(refusals::reply)
 }
 
-/// Deletes keys of database 0 in their order, as a pipeline does. Returns a reply for each.
+/// Deletes keys of database 0 in their order, as a pipeline does. Returns a reply for each, unless a shard has dropped the last ones.
 pub(crate) async fn unlink_each<'k>(
     host: &impl TransactionHost,
     seed: u64,

@@ -14,6 +14,7 @@ use keyspace::Settings;
 
 use super::{MayUse, Outcome, Searcher, Stop, Verb};
 use crate::cross::{self, TransactionHost};
+use crate::refusals;
 use crate::settings::Changes;
 
 /// One of the writes that [`run_edits`] runs.
@@ -94,7 +95,8 @@ impl<'s, H: TransactionHost> Searcher<'s, H> {
         let deleted = cross::unlink_each(self.host, self.rng.draw(), named).await;
         let mut deleted = deleted.into_iter();
         Vec::from_iter(keys.into_iter().map(|key| match key {
-            Ok(_) => deleted.next().expect("each key has a reply"),
+            // A shard may run writes and drop their replies.
+            Ok(_) => (deleted.next()).unwrap_or_else(|| refusals::reply(shard::Refusal::Uncertain)),
             Err(Stop::Reply(reply) | Stop::Unless(reply)) => reply,
         }))
     }
