@@ -647,7 +647,9 @@ fn counts_and_tags_follow_the_live_documents_and_memory_is_returned() {
 fn sweeps_change_no_result_and_bound_the_garbage() {
     const KEYS: usize = 600;
     let rng = &mut Rng::new(83);
-    let (mut swept, mut documents, mut sweeps) = (index(FLAT), BTreeMap::new(), 0);
+    // The puts that have swept more entries than they have left, which are a few hundred for each sweep.
+    let (mut swept, mut documents, mut sweeping) = (index(FLAT), BTreeMap::new(), 0);
+    let mut compared = 0;
     for round in 0..12_000 {
         let mut text = || {
             let mut word = || {
@@ -662,16 +664,24 @@ fn sweeps_change_no_result_and_bound_the_garbage() {
         swept.put(&key, document.clone());
         documents.insert(key, document);
         let stale = swept.store.lexicon.stale_records;
-        sweeps += usize::from(stale < before);
+        sweeping += usize::from(stale < before);
         assert!(stale < 200_000 && swept.store.documents.end() < 6000);
         if round % 5000 == 4999 {
             swept.forget_before(u64::MAX);
         }
         // Compare while a sweep is running too.
-        if round % 3000 == 0 || stale < before && rng.per_mille(5) {
+        if round % 3000 == 0 || stale < before && rng.per_mille(50) || round % 500 == 499 {
+            compared += usize::from(stale < before);
             let mut rebuilt = index(FLAT);
             (documents.iter()).for_each(|(key, it)| _ = rebuilt.put(key, it.clone()));
-            for text in ["k0", "k250", "k1 -k20", "k100|k290", "@body:k29*"] {
+            for text in [
+                "k0",
+                "k250",
+                "k1 -k20",
+                "k100|k290",
+                "@body:k29*",
+                "\"k0 k1\"",
+            ] {
                 let query = QueryOptions::new(2).parse(text.as_bytes(), &swept.store.schema);
                 let selection = first(20, Order::Relevance, query.as_ref().unwrap());
                 let [one, other] = [&swept, &rebuilt].map(|it| Outcome::of(it, selection).found);
@@ -679,7 +689,7 @@ fn sweeps_change_no_result_and_bound_the_garbage() {
             }
         }
     }
-    assert!(sweeps > 500, "{sweeps}");
+    assert!(sweeping > 500 && compared > 10, "{sweeping} {compared}");
 }
 
 #[test]
