@@ -206,7 +206,7 @@ pub(super) fn arop<'k>(
 
 pub(super) fn reach(args: &[&[u8]], state: &ShardState, db: Db) -> usize {
     /// Parsing a number can take this many times longer than reading it.
-    const PARSE: usize = 8;
+    const PARSE: usize = 32;
     match operation(args) {
         Ok(Operation::Used) | Err(_) => 0,
         Ok(Operation::Match(_)) => effort(range_size(state, args, db)),
