@@ -200,8 +200,6 @@ features! {
         MemoryCharges,
         /// JSON floats are read with correct rounding, and integers calculate and compare in all their 64 bits.
         ExactJsonNumbers,
-        /// A vector set redirects the links to its removed elements, instead of selecting all links of their neighbours again.
-        QuickVectorRepair,
         /// A write is refused if an index could not take its key.
         IndexedSizeLimit,
         /// Definitions of indexes have their own limit and the option `INDEXALL`, and a shard logs only the changes of its settings.

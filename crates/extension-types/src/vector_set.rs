@@ -10,7 +10,7 @@ mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub use vectors::{EF_CONSTRUCTION_MAX, Probe, Quantization, Repair, Shape};
+pub use vectors::{EF_CONSTRUCTION_MAX, Probe, Quantization, Shape};
 use vectors::{Linked, Map, Rows};
 
 use self::storage::Missing;
@@ -211,13 +211,7 @@ impl VectorSet {
     }
 
     /// Adds an element or replaces its vector, considering `ef` candidates for its links. Returns its id, and the distances computed.
-    pub fn put(
-        &mut self,
-        name: &[u8],
-        embedding: &Embedding,
-        ef: usize,
-        repair: Repair,
-    ) -> (u32, usize) {
+    pub fn put(&mut self, name: &[u8], embedding: &Embedding, ef: usize) -> (u32, usize) {
         self.insertions = self.insertions.saturating_add(1);
         let old = self.id(name);
         if let Some(id) = old.filter(|&id| self.linked.holds(id, &embedding.vector)) {
@@ -228,7 +222,7 @@ impl VectorSet {
         let attribute = old.and_then(|old| self.take(name, old));
         self.register(id, name, embedding.norm);
         self.replace_attribute(id, attribute);
-        (id, spent + self.linked.repair(repair))
+        (id, spent + self.linked.repair())
     }
 
     /// Gives a live id its name. Returns whether that is new.
@@ -255,7 +249,7 @@ impl VectorSet {
     }
 
     /// Removes an element, if it is there. It [may compact](VectorSet::compacts) the set first. Returns the distances computed.
-    pub fn remove(&mut self, name: &[u8], spare_bytes: usize, repair: Repair) -> usize {
+    pub fn remove(&mut self, name: &[u8], spare_bytes: usize) -> usize {
         if self.compacts(spare_bytes) {
             self.compact();
         }
@@ -264,7 +258,7 @@ impl VectorSet {
         }
         match self.size() {
             0 => 0,
-            _ => self.linked.repair(repair),
+            _ => self.linked.repair(),
         }
     }
 

@@ -7,7 +7,7 @@ pub mod sweep;
 use std::cell::Cell;
 use std::ops::Bound;
 
-use base::{Feature, Rng};
+use base::Rng;
 use command_spec::argument::{
     NO_SUCH_KEY, Outcome, has_any, is, owned, parse_integer, wrong_arity,
 };
@@ -19,9 +19,7 @@ use command_spec::{
     Spec, Traits, WriteContext, estimates, reads, writes,
 };
 use extension_types::vector_set::filter::Work;
-use extension_types::vector_set::{
-    ELEMENTS_MAX, Embedding, Quantization, Repair, VectorSet, WEIGHTS_MAX,
-};
+use extension_types::vector_set::{ELEMENTS_MAX, Embedding, Quantization, VectorSet, WEIGHTS_MAX};
 use keyspace::{Class, Keyspace};
 
 use self::estimates::{STEP_COST, add_cost, charge, load_cost, remove_cost, search_cost};
@@ -262,20 +260,12 @@ fn admit(
     Err(Reply::refusal(refusal))
 }
 
-fn repair_of(keyspace: &Keyspace) -> Repair {
-    match keyspace.format().has(Feature::QuickVectorRepair) {
-        true => Repair::Quick,
-        false => Repair::Thorough,
-    }
-}
-
 fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let (db, key, source) = (context.db, args[1], Source::parse(args)?);
     let (input, add) = (source.input.parse()?, source.options()?);
-    let repair = repair_of(keyspace);
     let put = |set: &mut VectorSet, embedding: &Embedding| {
         let size = set.size();
-        let (id, distances) = set.put(add.name, embedding, add.ef, repair);
+        let (id, distances) = set.put(add.name, embedding, add.ef);
         if let Some(attribute) = add.attribute {
             set.set_attribute(id, attribute);
         }
@@ -309,13 +299,12 @@ fn add(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcom
 fn remove(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
     let is_present = element_at(keyspace, args, context.for_read())?.is_some();
     if is_present {
-        let (spare_bytes, repair) = (transient::limit(keyspace), repair_of(keyspace));
+        let spare_bytes = transient::limit(keyspace);
         keyspace.change_value(context.db, args[1], |set: &mut VectorSet| {
             context
                 .meter
                 .add(estimates::compaction_cost(set, spare_bytes) / STEP_COST, 1);
-            let distances = set.remove(args[2], spare_bytes, repair);
-            charge(set.shape(), distances, context.meter);
+            charge(set.shape(), set.remove(args[2], spare_bytes), context.meter);
         })?;
         keyspace.notify_change(Class::Module, "vrem", context.db, args[1]);
     }

@@ -10,7 +10,6 @@
 //!   nor the entry.
 
 mod adoption;
-mod bypass;
 mod linking;
 mod links;
 mod saved;
@@ -33,7 +32,6 @@ use links::Links;
 pub(crate) use saved::Reload;
 pub use saved::SavedGraph;
 pub use state::Usage;
-pub use sweep::Repair;
 use sweep::Sweep;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

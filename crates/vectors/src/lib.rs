@@ -23,7 +23,7 @@ mod task;
 mod tree;
 
 pub use element::Element;
-pub use hnsw::{Adoption, Link, Repair, SavedGraph, Usage};
+pub use hnsw::{Adoption, Link, SavedGraph, Usage};
 use hnsw::{Hnsw, Reload};
 pub use linked::{Linked, Shape};
 pub use metric::Metric;
@@ -189,7 +189,7 @@ impl Vectors {
                 self.sweep_credit = cost;
                 spent += cost;
             } else if may_sweep {
-                let cost = graph.sweep(&mut self.store, Repair::Thorough);
+                let cost = graph.sweep(&mut self.store);
                 self.sweep_credit = self.sweep_credit.saturating_sub(cost);
                 spent += cost;
             } else {

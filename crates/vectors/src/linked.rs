@@ -2,7 +2,7 @@
 //!
 //! The owner of a live vector is its own id.
 
-use crate::hnsw::{Adoption, Hnsw, Link, Repair, Usage};
+use crate::hnsw::{Adoption, Hnsw, Link, Usage};
 use crate::store::Store;
 use crate::{Graph, LINKS_MAX, Probe, Quantization};
 
@@ -39,7 +39,7 @@ impl Shape {
         ids.saturating_mul(self.row_bytes() + 2 * links_bytes + 36) + levels * (links_bytes + 44)
     }
 
-    /// The distances that [`Linked::repair`] aims at: about what a thorough sweep costs per removed vector.
+    /// The distances that [`Linked::repair`] aims at: about what the sweep costs per removed vector.
     pub fn repair_distances(self) -> usize {
         (16 * self.degree().pow(2)).min(REPAIR_DISTANCES_MAX)
     }
@@ -110,10 +110,10 @@ impl Linked {
     }
 
     /// Continues a sweep, if one is due. It finishes the node that it has begun. Returns the distances computed.
-    pub fn repair(&mut self, repair: Repair) -> usize {
+    pub fn repair(&mut self) -> usize {
         let mut spent = 0;
         while spent < self.shape.repair_distances() && self.graph.backlog() > 0 {
-            spent += self.graph.sweep(&mut self.store, repair);
+            spent += self.graph.sweep(&mut self.store);
         }
         spent
     }
@@ -127,7 +127,7 @@ impl Linked {
     pub fn sweep(&mut self, distances: usize) -> bool {
         let mut spent = 0;
         while spent < distances && self.removed() > 0 {
-            spent += self.graph.sweep(&mut self.store, Repair::Quick);
+            spent += self.graph.sweep(&mut self.store);
             if !self.graph.is_sweeping() {
                 return true;
             }

@@ -27,7 +27,7 @@ pub static CURSOR: Command = Spec {
     Handler::Read(|state, args, context| run(state, args, context).unwrap_or(SYNTAX)),
 );
 
-/// An operation on a cursor: the last argument of [`CURSOR`].
+/// An operation on a cursor: an argument of [`CURSOR`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum CursorCall {
     /// Opens a cursor with a page size, an idle timeout in milliseconds, and its rows.

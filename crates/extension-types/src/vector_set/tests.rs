@@ -7,7 +7,6 @@ use super::*;
 use crate::Value;
 
 const FORMS: [Quantization; 3] = [Quantization::None, Quantization::Bytes, Quantization::Bits];
-const REPAIRS: [Repair; 2] = [Repair::Thorough, Repair::Quick];
 
 fn empty(dimensions: usize, quantization: Quantization, links: usize) -> VectorSet {
     let shape = Shape {
@@ -26,14 +25,14 @@ fn point(set: &VectorSet, rng: &mut Rng) -> Embedding {
     set.encode(&Vec::from_iter(elements)).unwrap()
 }
 
-fn fill(set: &mut VectorSet, names: std::ops::Range<usize>, rng: &mut Rng, repair: Repair) {
+fn fill(set: &mut VectorSet, names: std::ops::Range<usize>, rng: &mut Rng) {
     for name in names {
-        set.put(name.to_string().as_bytes(), &point(set, rng), 40, repair);
+        set.put(name.to_string().as_bytes(), &point(set, rng), 40);
     }
 }
 
 /// A change in a history that grows and shrinks in turn, with many equal vectors. Returns the distances computed.
-fn change(set: &mut VectorSet, step: u64, repair: Repair) -> usize {
+fn change(set: &mut VectorSet, step: u64) -> usize {
     let rng = &mut Rng::of(7, step);
     let name = rng.below(150).to_string();
     if set.size() > 3 && rng.per_mille(if step % 500 < 300 { 150 } else { 900 }) {
@@ -42,7 +41,7 @@ fn change(set: &mut VectorSet, step: u64, repair: Repair) -> usize {
             .next()
             .unwrap()
             .to_vec();
-        return set.remove(&name, usize::MAX, repair);
+        return set.remove(&name, usize::MAX);
     }
     let seed = if rng.per_mille(250) {
         rng.below(4)
@@ -53,7 +52,6 @@ fn change(set: &mut VectorSet, step: u64, repair: Repair) -> usize {
         name.as_bytes(),
         &point(set, &mut Rng::new(seed)),
         1 + rng.index(12),
-        repair,
     );
     if rng.per_mille(300) {
         set.set_attribute(id, &name.as_bytes()[1..]);
@@ -120,15 +118,13 @@ fn search(
     set.nearest(vector, search, &|_| true)
 }
 
-/// The results, costs and states of a history, for each form. If they change, a logged command has changed its meaning.
-fn digests(repair: Repair) -> [u64; 3] {
-    FORMS.map(|form| {
+/// If this fails, a logged command has changed its meaning.
+#[test]
+fn the_graph_of_format_4_does_not_change() {
+    let digests = FORMS.map(|form| {
         let (mut set, mut digest) = (empty(37, form, 4), 0);
         for step in 0..1000 {
-            let mut facts = vec![
-                change(&mut set, step, repair) as u64,
-                set.data_bytes() as u64,
-            ];
+            let mut facts = vec![change(&mut set, step) as u64, set.data_bytes() as u64];
             if step % 25 == 0 {
                 let (found, spent) =
                     search(&set, &point(&set, &mut Rng::new(step)).vector, 3, Some(3));
@@ -148,13 +144,9 @@ fn digests(repair: Repair) -> [u64; 3] {
                 .fold(digest, |all, it| Rng::of(all, it).draw());
         }
         digest
-    })
-}
-
-#[test]
-fn the_graph_of_format_4_does_not_change() {
+    });
     assert_eq!(
-        digests(Repair::Thorough),
+        digests,
         [
             5_077_244_745_405_169_950,
             16_812_029_985_292_053_378,
@@ -165,12 +157,9 @@ fn the_graph_of_format_4_does_not_change() {
 
 #[test]
 fn a_copy_through_either_encoding_behaves_like_the_original_and_a_share_stays() {
-    for (form, repair) in FORMS
-        .into_iter()
-        .flat_map(|form| REPAIRS.map(|it| (form, it)))
-    {
+    for form in FORMS {
         let (mut set, mut compactions) = (empty(9, form, 4), 0);
-        change(&mut set, 0, repair);
+        change(&mut set, 0);
         let mut copy = set.clone();
         for step in 1..600 {
             let (shared, before, ids) = (set.share(), pieces(&set), set.linked.ids());
@@ -179,10 +168,7 @@ fn a_copy_through_either_encoding_behaves_like_the_original_and_a_share_stays() 
                 0 => from_rdb(&copy.write_rdb().take(), copy.data_bytes()).unwrap(),
                 _ => from_pieces(&before).unwrap(),
             };
-            assert_eq!(
-                change(&mut copy, step, repair),
-                change(&mut set, step, repair)
-            );
+            assert_eq!(change(&mut copy, step), change(&mut set, step));
             assert_eq!(copy.data_bytes(), set.data_bytes());
             assert!(step % 8 > 0 || pieces(&*shared) == before);
             compactions += usize::from(set.linked.ids() < ids);
@@ -199,17 +185,14 @@ fn a_copy_through_either_encoding_behaves_like_the_original_and_a_share_stays() 
 fn damaged_state_is_refused_or_gives_a_working_set() {
     let (mut set, mut rng, mut accepted) = (empty(2, Quantization::Bytes, 4), Rng::new(1), 0);
     for step in 0..450 {
-        change(&mut set, step, Repair::Thorough);
+        change(&mut set, step);
         let mut bytes = pieces(&set);
         let end = if step % 3 == 0 { 24 } else { bytes.len() };
         bytes[rng.index(end)] = rng.below(if step % 2 == 0 { 8 } else { 128 }) as u8;
-        if let Some(damaged) = from_pieces(&bytes).filter(|it| it.shape().links == 4) {
+        if let Some(mut damaged) = from_pieces(&bytes).filter(|it| it.shape().links == 4) {
             accepted += 1;
-            for repair in REPAIRS {
-                let mut damaged = damaged.clone();
-                (300..315).for_each(|step| _ = change(&mut damaged, step, repair));
-                assert!(from_pieces(&pieces(&damaged)).is_some(), "step {step}");
-            }
+            (300..315).for_each(|step| _ = change(&mut damaged, step));
+            assert!(from_pieces(&pieces(&damaged)).is_some(), "step {step}");
         }
     }
     assert!((50..400).contains(&accepted), "{accepted}");
@@ -236,17 +219,14 @@ fn assert_recall(set: &VectorSet) {
 
 #[test]
 fn recall_holds_after_replacing_half_and_in_each_copy() {
-    for (form, repair) in FORMS
-        .into_iter()
-        .flat_map(|form| REPAIRS.map(|it| (form, it)))
-    {
+    for form in FORMS {
         let (mut set, rng) = (empty(64, form, 8), &mut Rng::new(2));
-        fill(&mut set, 0..800, rng, repair);
+        fill(&mut set, 0..800, rng);
         assert_recall(&set);
-        fill(&mut set, 0..200, rng, repair);
+        fill(&mut set, 0..200, rng);
         for name in 200..400 {
-            set.remove(name.to_string().as_bytes(), usize::MAX, repair);
-            fill(&mut set, name + 1000..name + 1001, rng, repair);
+            set.remove(name.to_string().as_bytes(), usize::MAX);
+            fill(&mut set, name + 1000..name + 1001, rng);
         }
         assert!(set.linked.ids() < 1000, "the sweep keeps up");
         for set in [through_redis(&set), through_commands(&set), set] {
@@ -275,11 +255,7 @@ fn memory_is_close_to_the_raw_size_and_follows_removals() {
         for (spare_bytes, shrinks) in [(0, false), (full, true)] {
             let mut set = set.clone();
             for name in 0..250 {
-                set.remove(
-                    format!("element:{name}").as_bytes(),
-                    spare_bytes,
-                    Repair::Quick,
-                );
+                set.remove(format!("element:{name}").as_bytes(), spare_bytes);
             }
             assert_eq!(set.memory_bytes() < full / 2, shrinks);
         }

@@ -114,21 +114,6 @@ impl Links {
         row[row[0] as usize] = target;
     }
 
-    /// Removes the first link to a target, if there is one. The last link takes its position, with its mark.
-    pub(super) fn remove(&mut self, node: u32, level: u8, target: u32) {
-        let Some(at) = self.get(node, level).iter().position(|&it| it == target) else {
-            return;
-        };
-        let end = 1 + self.capacity(level);
-        let (row, marks) = self.row_mut(node, level).split_at_mut(end);
-        row[0] -= 1;
-        let last = row[0] as usize;
-        row[1 + at] = row[1 + last];
-        let mark = marks[last / 32] >> (last % 32) & 1;
-        marks[at / 32] = marks[at / 32] & !(1 << (at % 32)) | mark << (at % 32);
-        marks[last / 32] &= !(1 << (last % 32));
-    }
-
     #[inline]
     fn row(&self, node: u32, level: u8) -> &[u32] {
         if level == 0 {

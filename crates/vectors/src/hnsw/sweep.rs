@@ -10,15 +10,6 @@ use crate::store::Store;
 /// A sweep begins when one node in so many is vacant.
 const NODES_PER_VACANT: usize = 10;
 
-/// How a sweep replaces the links to removed nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repair {
-    /// Each node that loses a link selects its links again. This copes with the removal of most nodes at once.
-    Thorough,
-    /// The lost links are redirected, with a small fraction of the distances.
-    Quick,
-}
-
 /// The phases of a sweep, in their order.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Sweep {
@@ -53,17 +44,12 @@ impl Hnsw {
     }
 
     /// Takes one step, given removed nodes. Returns its cost in distances, which is at least 1.
-    pub(crate) fn sweep(&mut self, store: &mut Store, repair: Repair) -> usize {
+    pub(crate) fn sweep(&mut self, store: &mut Store) -> usize {
         let mut spent = 1;
         self.sweep = match self.sweep.unwrap_or(Sweep::Condemn) {
             Sweep::Condemn => Some(match (self.vacant.pop_first(), self.entry) {
                 (Some(node), _) => {
                     spent += self.condemn(store, node);
-                    if repair == Repair::Quick {
-                        for level in 0..=self.slot(node).level {
-                            spent += self.bypass(store, node, level);
-                        }
-                    }
                     Sweep::Condemn
                 }
                 (None, Some(first)) => Sweep::Repair { next: first, first },
@@ -72,10 +58,7 @@ impl Hnsw {
             Sweep::Repair { next: node, first } => {
                 let Slot { level, next, .. } = *self.slot(node);
                 for level in 0..=level {
-                    spent += match repair {
-                        Repair::Thorough => self.repair(store, node, level),
-                        Repair::Quick => self.redirect_all(store, node, level),
-                    };
+                    spent += self.repair(store, node, level);
                 }
                 Some(if next == first {
                     Sweep::Release
