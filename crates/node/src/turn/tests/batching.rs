@@ -99,7 +99,8 @@ fn a_conditional_removal_is_logged_without_its_value_only_if_nothing_can_change_
     let delex: &[&str] = &["delex", "k", "ifeq", &value];
     let delifeq: &[&str] = &["delifeq", "k", &value];
     let set: &[&str] = &["set", "k", &other];
-    let cases: [(&[&[&str]], &[i64], bool); 5] = [
+    type Calls<'c> = &'c [&'c [&'c str]];
+    let cases: [(Calls<'_>, &[i64], bool); 5] = [
         (&[delex], &[1], true),
         (&[delifeq, delex], &[1, 0], true),
         (&[&["delex", "k", "ifeq", &other]], &[0], false),

@@ -124,13 +124,14 @@ fn one_write_that_has_no_space_is_refused_alone() {
 fn requests_that_are_too_large_for_one_entry_share_several() {
     let mut world = alone();
     let large = "v".repeat(10 << 20);
+    // A request that begins with a large write would get an entry of its own.
     let asked: Vec<u64> = (0..4)
-        .map(|_| world.ask(0, &[&["set", "k", &large]]))
+        .map(|_| world.ask(0, &[&["set", "k", "v"], &["set", "k", &large]]))
         .collect();
     let before = world.nodes[0].turn.shard().unwrap().last_index();
     world.settle();
     for ticket in asked {
-        assert_eq!(world.replies(ticket), [Reply::Ok]);
+        assert_eq!(world.replies(ticket), [Reply::Ok, Reply::Ok]);
     }
     let entries = world.nodes[0].turn.shard().unwrap().last_index() - before;
     assert_eq!(entries, 2);
