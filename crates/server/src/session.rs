@@ -364,7 +364,7 @@ impl Session {
                 Step::Publish(std::mem::take(&mut self.pending.publications))
             }
             None if let Some(edits) = self.pending.edits.take() => {
-                Step::Defer(self.defer_edits(edits))
+                Step::Defer(self.defer_edits(*edits))
             }
             None if let Some(with_events) = self.pending.joins.take() => Step::Join(with_events),
             None if std::mem::take(&mut self.pending.prepares) => Step::Prepare,

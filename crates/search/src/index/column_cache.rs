@@ -88,7 +88,9 @@ impl Cell {
 
 /// The chunks, by the number of their first document and their field. Scans share the index, so they fill them under a lock.
 #[derive(Default)]
-pub(super) struct ColumnCache(Mutex<BTreeMap<(DocumentId, FieldId), Box<[Cell]>>>);
+pub(super) struct ColumnCache(Mutex<Chunks>);
+
+type Chunks = BTreeMap<(DocumentId, FieldId), Box<[Cell]>>;
 
 fn chunk_start(id: DocumentId) -> DocumentId {
     id - id % CHUNK_CELLS

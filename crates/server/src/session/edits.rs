@@ -82,7 +82,7 @@ impl Session {
 
     /// The deferred command that runs the collected writes.
     #[cold]
-    pub(super) fn defer_edits(&mut self, mut edits: Box<Edits>) -> Deferred {
+    pub(super) fn defer_edits(&mut self, mut edits: Edits) -> Deferred {
         if edits.calls.len() == 1 {
             return edits.calls.remove(0);
         }
@@ -110,11 +110,11 @@ pub(super) async fn execute(calls: &[Deferred], server: &CoreServer) -> Reply<'s
         return refusals::no_shards(&core.unavailable());
     }
     let searches = Vec::from_iter(calls.iter().map(|call| match call {
-        Deferred::Search(call) => Some(call.parts()),
+        Deferred::Search(call) => Some((call.parts(), call.may_use())),
         _ => None,
     }));
     let edits = Vec::from_iter(calls.iter().zip(&searches).map(|pair| match pair {
-        (_, Some((verb, args, may_use))) => Edit::Call(*verb, args, may_use),
+        (_, Some(((verb, args), may_use))) => Edit::Call(*verb, args, may_use),
         (Deferred::Configure(it), _) => Edit::Configure(it.changes()),
         _ => unreachable!("no other command is collected"),
     }));

@@ -320,13 +320,16 @@ impl Searching {
         self.verb != Verb::Cursor && !self.args.iter().any(opens_cursor)
     }
 
-    /// The parts of a [`searching::Edit::Call`].
-    pub(crate) fn parts(&self) -> (Verb, Vec<&[u8]>, impl Fn(&[Vec<u8>], bool) -> bool) {
-        let args = || Vec::from_iter(self.args.iter().map(Vec::as_slice));
-        let may_use = move |prefixes: &[Vec<u8>], deletes: bool| {
-            (self.user).may_use_prefixes(self.spec, &args(), prefixes, deletes)
-        };
-        (self.verb, args(), may_use)
+    /// The verb and the arguments of a [`searching::Edit::Call`].
+    pub(crate) fn parts(&self) -> (Verb, Vec<&[u8]>) {
+        (self.verb, self.args.iter().map(Vec::as_slice).collect())
+    }
+
+    /// Its check of the user's permissions.
+    pub(crate) fn may_use(&self) -> impl Fn(&[Vec<u8>], bool) -> bool {
+        move |prefixes: &[Vec<u8>], deletes: bool| {
+            (self.user).may_use_prefixes(self.spec, &self.parts().1, prefixes, deletes)
+        }
     }
 
     pub(crate) async fn execute(mut self, server: &CoreServer) -> Reply<'static> {
