@@ -189,7 +189,8 @@ pub(crate) fn looked_at(
     if last_key == 0 {
         all = state.len(context.db) as u64 * ELEMENT_STEPS;
     }
-    if is_bounded(spec.reach, args, last_key) {
+    // The records of commands have changed since, but their prices must not.
+    if spec.name != "pfcount" && is_bounded(spec.reach, args, last_key) {
         all = all.min(asked_for(spec.name, args));
     }
     steps + all

@@ -13,8 +13,8 @@ use base::Feature;
 use command_spec::argument::{Outcome, is, owned, string_of};
 use command_spec::reply::ELEMENT_BYTES;
 use command_spec::{
-    Categories, Command, Flags, KeyFlags, KeySpec, Meter, ReadContext, Reply, Spec, Steps, Traits,
-    WriteContext, reads, writes,
+    Categories, Command, Flags, KeyFlags, KeySpec, Meter, Reach, ReadContext, Reply, Spec, Steps,
+    Traits, WriteContext, reads, writes,
 };
 use keyspace::{Class, Expiry, Keyspace};
 
@@ -54,6 +54,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N), N being the number of keys",
         syntax: "key [key ...]",
         traits: Traits::PAUSED_AS_WRITE,
+        // A pass over a sketch ends after its last register, however long the string is.
+        reach: Reach::SmallIf(|args| args.len() == 2),
         ..HYPERLOGLOG
     }
     .command(221, reads!(pfcount)),
@@ -197,28 +199,38 @@ fn pfcount<'k>(keyspace: &'k Keyspace, args: &[&[u8]], context: ReadContext) -> 
 }
 
 fn pfmerge(keyspace: &mut Keyspace, args: &[&[u8]], context: WriteContext) -> Outcome<'static> {
-    let mut registers = Unpacked::ZEROS;
     context.meter.add(REGISTERS / 2, 1);
-    let mut is_dense = false;
+    // The union of the sparse sketches, and the dense ones.
+    let (mut sparse, mut dense) = (None, Vec::new());
     for key in &args[1..] {
         if let Some(sketch) = current(keyspace, key, context)? {
             count_pass(sketch, context.meter);
-            sketch.merge_into(&mut registers)?;
-            is_dense |= !sketch.is_sparse;
+            match sketch.is_sparse {
+                true => sketch.merge_into(
+                    sparse
+                        .get_or_insert_with(|| Box::new(Unpacked::ZEROS))
+                        .as_mut(),
+                )?,
+                false => dense.push(sketch),
+            }
         }
     }
     let found = current(keyspace, args[1], context)?;
     let mut merged = found.map_or(Ok(SketchMut::empty()), SketchMut::of)?;
-    if is_dense {
-        merged.set_dense(&registers);
-    } else {
+    if !dense.is_empty() {
+        let mut sources = &dense[..];
+        match &sparse {
+            Some(registers) => merged.set_dense(registers),
+            // The destination comes first, and `merged` has its registers already.
+            None if found.is_some() => sources = &dense[1..],
+            None => {}
+        }
+        for source in sources {
+            merged.merge_dense(*source);
+        }
+    } else if let Some(registers) = sparse {
         let sparse_bytes_max = keyspace.limits().hll_sparse_max_bytes;
-        for (index, &value) in registers
-            .0
-            .iter()
-            .enumerate()
-            .filter(|(_, value)| **value > 0)
-        {
+        for (index, value) in registers.raised() {
             if merged.view().is_sparse {
                 count_pass(merged.view(), context.meter);
             }

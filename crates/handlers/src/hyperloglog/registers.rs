@@ -1,6 +1,6 @@
 //! The layout of a HyperLogLog's registers in its string. It matches Redis byte for byte, so such strings can be copied between the two.
 
-use super::unpacked::{REGISTERS, Unpacked};
+use super::unpacked::{REGISTERS, Unpacked, merge_packed};
 
 /// The bits per register in the dense form.
 const BITS: usize = 6;
@@ -357,6 +357,12 @@ impl SketchMut {
         self.bytes.resize(DENSE_BYTES, 0);
         (self.bytes[4], self.is_sparse) = (DENSE, false);
         registers.pack(&mut self.bytes[HEAD_BYTES..]);
+    }
+
+    /// Converts the sketch to the dense form, and raises each register to at least its value in a dense one.
+    pub(super) fn merge_dense(&mut self, other: Sketch<'_>) {
+        self.make_dense();
+        merge_packed(&mut self.bytes[HEAD_BYTES..], &other.bytes[HEAD_BYTES..]);
     }
 
     /// Converts the sketch to the dense form. Returns whether it was sparse.

@@ -1,7 +1,7 @@
 //! The registers of a HyperLogLog at one byte each, on which unions and counts run with vector instructions.
 
 use fearless_simd::prelude::*;
-use fearless_simd::{Level, dispatch, u8x16, u8x32, u8x64, u32x8};
+use fearless_simd::{Level, dispatch, u8x16, u8x32, u8x64, u16x16, u32x8};
 
 /// How many registers there are; 14 bits of a hash choose one.
 pub(super) const REGISTERS: usize = 1 << 14;
@@ -14,6 +14,11 @@ const GROUP_BYTES: usize = 24;
 const SPREAD: [u8; GROUP] = [
     0, 1, 2, 0, 3, 4, 5, 0, 6, 7, 8, 0, 9, 10, 11, 0, 4, 5, 6, 0, 7, 8, 9, 0, 10, 11, 12, 0, 13,
     14, 15, 0,
+];
+/// Like [`SPREAD`], but repeats the second of the three bytes, so that each 16-bit lane has two whole registers.
+const SPREAD_PAIRS: [u8; GROUP] = [
+    0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11, 4, 5, 5, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13,
+    14, 14, 15,
 ];
 /// Moves the first three bytes of each lane to the start of its half of the vector.
 const COMPACT: [u8; GROUP] = [
@@ -38,10 +43,24 @@ impl Unpacked {
         dispatch!(Level::new(), simd => pack(simd, &self.0, dense));
     }
 
+    /// The indexes and values of the registers that are not zero, in ascending order.
+    pub(super) fn raised(&self) -> impl Iterator<Item = (usize, u8)> {
+        const RUN: usize = 16;
+        let runs = self.0.as_chunks::<RUN>().0.iter().enumerate();
+        runs.filter(|(_, run)| **run != [0; RUN])
+            .flat_map(|(at, run)| (at * RUN..).zip(*run))
+            .filter(|(_, value)| *value > 0)
+    }
+
     /// How many registers have each value.
     pub(super) fn histogram(&self) -> [u32; 64] {
         dispatch!(Level::new(), simd => histogram(simd, &self.0))
     }
+}
+
+/// Raises each register of `dense` to at least its value in `other`. Both have six bits for each.
+pub(super) fn merge_packed(dense: &mut [u8], other: &[u8]) {
+    dispatch!(Level::new(), simd => raise_packed(simd, dense, other));
 }
 
 // The following functions must be inlined into `dispatch!`, which enables the instructions that they use.
@@ -51,9 +70,7 @@ fn merge_dense<S: Simd>(simd: S, registers: &mut [u8; REGISTERS], dense: &[u8]) 
     let spread = u8x32::from_slice(simd, &SPREAD);
     let groups = registers.as_chunks_mut::<GROUP>().0.iter_mut();
     for (group, packed) in groups.zip(dense.as_chunks::<GROUP_BYTES>().0) {
-        let bytes =
-            u8x16::from_slice(simd, &packed[..16]).combine(u8x16::from_slice(simd, &packed[8..]));
-        let bits: u32x8<S> = bytes.swizzle_dyn_within_blocks(spread).bitcast();
+        let bits = load_group(simd, packed, spread);
         let values =
             bits & 0x3f | bits << 2 & 0x3f00 | bits << 4 & 0x3f_0000 | bits << 6 & 0x3f00_0000;
         u8x32::from_slice(simd, group)
@@ -70,10 +87,44 @@ fn pack<S: Simd>(simd: S, registers: &[u8; REGISTERS], dense: &mut [u8]) {
         let values: u32x8<S> = u8x32::from_slice(simd, group).bitcast();
         let bits =
             values & 0x3f | values >> 2 & 0xfc0 | values >> 4 & 0x3_f000 | values >> 6 & 0xfc_0000;
-        let (low, high) = bits.to_bytes().swizzle_dyn_within_blocks(compact).split();
-        low.store_slice(&mut packed[..16]);
-        packed[12..].copy_from_slice(&high.as_slice()[..12]);
+        store_group(bits, compact, packed);
     }
+}
+
+/// A maximum does not depend on the position of the bits in a lane, so the registers are masked but not shifted.
+#[inline(always)]
+fn raise_packed<S: Simd>(simd: S, dense: &mut [u8], other: &[u8]) {
+    let spread = u8x32::from_slice(simd, &SPREAD_PAIRS);
+    let compact = u8x32::from_slice(simd, &COMPACT);
+    let groups = dense.as_chunks_mut::<GROUP_BYTES>().0.iter_mut();
+    for (packed, other) in groups.zip(other.as_chunks::<GROUP_BYTES>().0) {
+        let (one, other) = (
+            load_group(simd, packed, spread),
+            load_group(simd, other, spread),
+        );
+        let pairs = masked_max(one, other, 0x03f0_003f) | masked_max(one, other, 0xfc00_0fc0);
+        store_group(pairs & 0xffff | pairs >> 8 & 0xff_ff00, compact, packed);
+    }
+}
+
+#[inline(always)]
+fn masked_max<S: Simd>(one: u32x8<S>, other: u32x8<S>, mask: u32) -> u32x8<S> {
+    let (one, other): (u16x16<S>, u16x16<S>) = ((one & mask).bitcast(), (other & mask).bitcast());
+    one.max(other).bitcast()
+}
+
+#[inline(always)]
+fn load_group<S: Simd>(simd: S, packed: &[u8; GROUP_BYTES], spread: u8x32<S>) -> u32x8<S> {
+    let bytes =
+        u8x16::from_slice(simd, &packed[..16]).combine(u8x16::from_slice(simd, &packed[8..]));
+    bytes.swizzle_dyn_within_blocks(spread).bitcast()
+}
+
+#[inline(always)]
+fn store_group<S: Simd>(bits: u32x8<S>, compact: u8x32<S>, packed: &mut [u8; GROUP_BYTES]) {
+    let (low, high) = bits.to_bytes().swizzle_dyn_within_blocks(compact).split();
+    low.store_slice(&mut packed[..16]);
+    packed[12..].copy_from_slice(&high.as_slice()[..12]);
 }
 
 /// Makes one pass for each value from the least to the greatest. The registers span about 16 values, whatever the cardinality, so that is
@@ -129,6 +180,11 @@ mod tests {
                 assert!(packed == dense);
                 dispatch!(level, simd => merge_dense(simd, &mut merged, &dense));
                 assert!((0..REGISTERS).all(|at| merged[at] == one[at].max(other[at])));
+                let mut expected = packed.clone();
+                dispatch!(level, simd => pack(simd, &merged, &mut expected));
+                dispatch!(level, simd => pack(simd, &other, &mut packed));
+                dispatch!(level, simd => raise_packed(simd, &mut packed, &dense));
+                assert!(packed == expected);
                 assert_eq!(dispatch!(level, simd => histogram(simd, &one)), counts);
             }
         }
