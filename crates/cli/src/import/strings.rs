@@ -29,9 +29,7 @@ pub(super) fn command(target: &mut Link<'_>, replaces: bool) -> Result<Option<&'
     };
     let info = fields(&String::from_utf8_lossy(text));
     let has_one_shard = info.get("shards").is_some_and(|it| it == "1");
-    // This version takes the keys of every `MSETNX` for a family.
-    let is_old = (info.get("piccolo_version")).is_some_and(|it| it.starts_with("0.4."));
-    Ok((has_one_shard && !is_old).then_some("MSETNX"))
+    Ok(has_one_shard.then_some("MSETNX"))
 }
 
 /// The arguments of one command.
