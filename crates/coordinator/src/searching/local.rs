@@ -3,7 +3,7 @@
 //! That needs the lease of shard 0, which has the current definitions. A read of documents also needs that shard to have all keys. Any
 //! other call, and any that fails, is left to a [`Searcher`](super::Searcher).
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use base::Timestamp;
 use base::spare::GRANTED_BYTES;
@@ -32,8 +32,8 @@ pub struct HeadStart {
     pub(super) is_long: bool,
     /// An aggregation with the input of its steps.
     pub(super) rows: Option<Box<(Target, Call, Packed)>>,
-    /// The definition that the local replica of shard 0 has of the index, and its schema.
-    parsed: Option<(Vec<u8>, Arc<Schema>)>,
+    /// A definition and its schema: what the local replica of shard 0 has of the index, or else the first that the call has parsed.
+    parsed: OnceLock<(Vec<u8>, Arc<Schema>)>,
 }
 
 impl HeadStart {
@@ -42,12 +42,14 @@ impl HeadStart {
         self.rows.is_some()
     }
 
-    /// The schema of a definition. It is parsed unless the local replica has done that.
+    /// The schema of a definition. It is parsed unless it is the known one.
     pub(super) fn schema(&self, definition: &[u8]) -> Result<Arc<Schema>, search::Error> {
-        match &self.parsed {
-            Some((known, schema)) if known == definition => Ok(Arc::clone(schema)),
-            _ => stored::schema(definition).map(Arc::new),
+        if let Some((_, schema)) = self.parsed.get().filter(|it| it.0 == definition) {
+            return Ok(Arc::clone(schema));
         }
+        let schema = Arc::new(stored::schema(definition)?);
+        (self.parsed).get_or_init(|| (definition.to_vec(), Arc::clone(&schema)));
+        Ok(schema)
     }
 }
 
@@ -103,7 +105,8 @@ impl LocalSearcher<'_> {
             Ok(_) => *self.spent_steps += spent_steps + CALL_STEPS,
             Err(mut head_start) if verb != Verb::List && !head_start.has_rows() => {
                 let name = args[1 + usize::from(verb == Verb::Cursor)];
-                head_start.parsed = parsed(replicas, name);
+                head_start.parsed =
+                    parsed(replicas, name).map_or_else(OnceLock::new, OnceLock::from);
                 return Err(head_start);
             }
             Err(_) => {}
