@@ -117,7 +117,7 @@ impl Store {
     }
 }
 
-/// The state of the control task.
+/// The state of the control task. It is large and moves at every step, so it stays in a box.
 pub struct Steering {
     store: Arc<Store>,
     data_dir: Arc<DataDir>,
@@ -149,7 +149,7 @@ impl Steering {
         identity: Identity,
         config: ControlConfig,
         on_failure: impl Fn(&str) + Send + Sync + 'static,
-    ) -> Result<(Steering, Helm), SteeringError> {
+    ) -> Result<(Box<Steering>, Helm), SteeringError> {
         let segment_size_bytes = store.config().segment_size_bytes;
         let supervisor = Supervisor::open(
             Arc::new(RealDisk),
@@ -190,11 +190,11 @@ impl Steering {
         if steering.supervisor.view().id.is_some() {
             steering.start_shards()?;
         }
-        Ok((steering, helm))
+        Ok((Box::new(steering), helm))
     }
 
     /// Runs the task until the node must stop, and returns the reason.
-    pub async fn run(mut self, peers: Peers, heartbeat: Duration) -> SteeringError {
+    pub async fn run(mut self: Box<Self>, peers: Peers, heartbeat: Duration) -> SteeringError {
         let mut ticks = ticks(heartbeat);
         let mut changed = peers.changed();
         self.report_hosts(&peers);
@@ -386,9 +386,9 @@ impl Steering {
     /// Runs `work`, which may create and open the log, and so block on the disk. If the shards have not started but peers are connected,
     /// `work` runs on another thread, because this one must keep sending heartbeats.
     async fn set_up<T: Send + 'static>(
-        mut self,
+        mut self: Box<Self>,
         work: fn(&mut Steering) -> Result<T, SteeringError>,
-    ) -> Result<(Steering, T), SteeringError> {
+    ) -> Result<(Box<Self>, T), SteeringError> {
         let may_block = self.store.running_shards() == 0 && self.store.has_peers();
         let run = move || work(&mut self).map(|output| (self, output));
         if !may_block {
@@ -398,7 +398,7 @@ impl Steering {
         task.unwrap_or(Err(SteeringError::Stopped("the node is stopping")))
     }
 
-    async fn carry_out(mut self, peers: &Peers) -> Result<Steering, SteeringError> {
+    async fn carry_out(mut self: Box<Self>, peers: &Peers) -> Result<Box<Self>, SteeringError> {
         loop {
             let io;
             (self, io) = self.set_up(|it| Ok(it.supervisor.next_io()?)).await?;
