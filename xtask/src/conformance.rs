@@ -428,9 +428,8 @@ impl Suite {
             });
         }
         let results = self.run_to_the_end(file, &[], servers, |folder| {
-            Ok(vec![
-                Recipe::redis(&self.redis, folder, Fsync::Never).start(0)?,
-            ])
+            let redis = Recipe::redis(&self.redis, folder, Fsync::Never);
+            Ok(vec![redis.with_arguments("--appendonly no").start(0)?])
         })?;
         if results.interruption.is_none() {
             fs::create_dir_all(&self.baseline)?;

@@ -36,7 +36,7 @@ pub(crate) enum Fsync {
 }
 
 impl Fsync {
-    /// The word for it, of both servers.
+    /// Piccolo's word for it.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Fsync::Never => "never",
@@ -67,14 +67,15 @@ pub(crate) struct Recipe {
 }
 
 impl Recipe {
-    /// Redis without snapshots and without rewrites of its AOF; without an AOF where nothing is ever synced.
+    /// Redis without snapshots and without rewrites of its AOF.
     pub(crate) fn redis(program: &Path, folder: PathBuf, fsync: Fsync) -> Recipe {
         let mut arguments = words(&["--save", "", "--bind", "127.0.0.1", "--daemonize", "no"]);
         arguments.extend(words(&["--auto-aof-rewrite-percentage", "0"]));
-        arguments.extend(match fsync {
-            Fsync::Never => words(&["--appendonly", "no"]),
-            _ => words(&["--appendonly", "yes", "--appendfsync", fsync.name()]),
-        });
+        let fsync = match fsync {
+            Fsync::Never => "no",
+            _ => fsync.name(),
+        };
+        arguments.extend(words(&["--appendonly", "yes", "--appendfsync", fsync]));
         Recipe {
             name: "redis",
             program: program.to_owned(),

@@ -21,6 +21,9 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const SNAPSHOT_PERIOD: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 const NODES: u32 = 3;
+/// A peer's arguments for an AOF that is rewritten at the default thresholds. Compression is off, because the load generator
+/// repeats one value, which would make a rewrite almost free.
+const REWRITTEN_AOF: &str = "--auto-aof-rewrite-percentage 100 --rdbcompression no";
 
 /// A server binary.
 #[derive(Clone, Debug)]
@@ -79,7 +82,7 @@ impl AsRef<Program> for Program {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     Single(Fsync),
-    /// A single node that writes a log and compacts it, as Piccolo always does: a peer has an AOF with automatic rewrites.
+    /// A single node that compacts its log, as Piccolo always does: a peer rewrites its AOF.
     Logged(Fsync),
     /// Three nodes that sync each write: Piccolo with so many shards, or a primary with two replicas.
     Replicated {
@@ -110,7 +113,7 @@ impl Side {
         let nodes = match (layout, program.role) {
             (Layout::Logged(fsync), Role::Peer) => {
                 let recipe = program.recipe(directory.path(), fsync)?;
-                vec![recipe.with_arguments(&rewritten_aof(fsync)).start(0)?]
+                vec![recipe.with_arguments(REWRITTEN_AOF).start(0)?]
             }
             (Layout::Single(fsync) | Layout::Logged(fsync), _) => {
                 vec![program.recipe(directory.path(), fsync)?.start(0)?]
@@ -224,18 +227,6 @@ impl Side {
         eprintln!("{} is still busy after {LONGEST:?}", self.program.name);
         Ok(())
     }
-}
-
-/// A peer's arguments for an AOF that is rewritten at the default thresholds. Compression is off, because the load generator
-/// repeats one value, which would make a rewrite almost free.
-fn rewritten_aof(fsync: Fsync) -> String {
-    let fsync = match fsync {
-        Fsync::Never => "no",
-        _ => fsync.name(),
-    };
-    format!(
-        "--appendonly yes --appendfsync {fsync} --auto-aof-rewrite-percentage 100 --rdbcompression no"
-    )
 }
 
 fn primary(binary: &Path, directory: &Path) -> Result<Vec<Server>> {

@@ -55,7 +55,7 @@ fn large_writes(bench: &Bench<'_>) -> ([Load<'static>; 2], String) {
     )
 }
 
-/// Large values, against peers without a log.
+/// Large values, against peers that never rewrite their AOF.
 pub(super) fn values(comparison: &mut Comparison<'_>) -> Result<()> {
     let (writes, keys) = large_writes(comparison.bench);
     comparison.conditions = format!("No fsync; {keys}.");
@@ -74,7 +74,7 @@ pub(super) fn values(comparison: &mut Comparison<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Large writes, against peers that also write a log and compact it.
+/// Large writes, against peers that compact their log too.
 pub(super) fn aof(comparison: &mut Comparison<'_>) -> Result<()> {
     let bench = comparison.bench;
     let (writes, keys) = large_writes(bench);
