@@ -16,6 +16,11 @@ use sim::run::run;
 
 /// Each is found within so many seeds.
 const SEEDS: u64 = 10_000;
+/// Without `--full`, only the bugs that the first seeds show are tried. A change of timing can outdate the known seeds of a rarer one, and
+/// the search for another can take an hour.
+const FIRST_SEEDS: u64 = 8;
+/// Without `--full`, a search ends after so many runs.
+const BRIEF_RUNS: usize = 25;
 
 /// Seeds that have shown the bug, tried before the search. A change of timing may outdate them, which only costs time.
 fn known_seeds(bug: Planted) -> &'static [u64] {
@@ -27,7 +32,7 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::TornRecord => &[27],
         Planted::RetriedForward => &[1, 2, 3],
         Planted::ReusedIdentity => &[26, 66],
-        Planted::ReadWithoutLease => &[29],
+        Planted::ReadWithoutLease => &[16],
         Planted::LeaseAsFlag => &[196],
         Planted::LeaseOnStaleClock => &[223],
         Planted::LeaseOnStoppedClock => &[151],
@@ -38,12 +43,12 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::ExpiryByOtherClock => &[38],
         Planted::FoundsAlone => &[1, 2, 3],
         Planted::ApplyBlocksConsensus => &[26],
-        Planted::LostTail => &[3],
+        Planted::LostTail => &[4],
         Planted::LostPieces => &[2, 4, 7],
         Planted::UnsyncedIdentity => &[8, 10],
         Planted::VotesWithLostTail => &[149],
         Planted::ClampedCommit => &[954],
-        Planted::LostCall => &[10],
+        Planted::LostCall => &[2],
         Planted::RetriedTake => &[1, 2, 4],
         Planted::PipelineHole => &[5],
         Planted::GhostWrite => &[11, 79],
@@ -60,12 +65,12 @@ fn known_seeds(bug: Planted) -> &'static [u64] {
         Planted::FollowerReadsOutOfOrder => &[4, 93],
         Planted::SkippedCutValidation => &[139],
         Planted::StaleReadIndex => &[79],
-        Planted::AnswerToPreviousProcess => &[79],
+        Planted::AnswerToPreviousProcess => &[39],
         Planted::FollowerReadsTorn => &[4, 93, 213],
         Planted::SealIgnored | Planted::DoneBeforeAllRan => &[2],
         Planted::RetriedAfterForgotten => &[3],
         Planted::LateVoteAccepted => &[4],
-        Planted::GapIgnored | Planted::SubscribedWhileBehind => &[3, 5, 6],
+        Planted::GapIgnored | Planted::SubscribedWhileBehind => &[8, 5],
         Planted::NoMemoryGuard => &[6, 7],
         Planted::HungDiskUnnoticed => &[11],
         Planted::NoElectionBackoff => &[6, 12],
@@ -139,15 +144,19 @@ fn plan_for(bug: Planted, seed: u64) -> Plan {
 
 /// The first seed that shows the bug, and what it shows. One that fails without it as well shows nothing.
 fn caught(bug: Planted) -> Option<(u64, String)> {
+    let runs = if crate::is_full() {
+        usize::MAX
+    } else {
+        BRIEF_RUNS
+    };
     known_seeds(bug)
         .iter()
         .copied()
         .chain(1..=SEEDS)
-        .find_map(|seed| {
-            let plan = plan_for(bug, seed);
-            if !bug.may_show(&plan) {
-                return None;
-            }
+        .map(|seed| (seed, plan_for(bug, seed)))
+        .filter(|(_, plan)| bug.may_show(plan))
+        .take(runs)
+        .find_map(|(seed, plan)| {
             let violation = run(&plan, Some(bug), false).result.err()?;
             // These also break other promises, and must show the damage that they are named for.
             let wanted = match bug {
@@ -197,7 +206,9 @@ fn caught(bug: Planted) -> Option<(u64, String)> {
 #[test]
 fn each_planted_bug_is_caught() {
     // The newest bugs tend to take longest.
-    let left: VecDeque<Planted> = Planted::ALL.into_iter().rev().collect();
+    let is_common = |bug| known_seeds(bug).iter().all(|seed| *seed <= FIRST_SEEDS);
+    let bugs = Planted::ALL.into_iter().rev();
+    let left = VecDeque::from_iter(bugs.filter(|bug| crate::is_full() || is_common(*bug)));
     let left = Mutex::new(left);
     let missed = Mutex::new(Vec::new());
     let threads = thread::available_parallelism().map_or(1, usize::from);

@@ -17,8 +17,8 @@ fn holds(seed: u64) {
 }
 
 #[test]
-fn some_hundred_seeds_hold() {
-    let seeds = if crate::is_full() { 200 } else { 100 };
+fn generated_plans_hold() {
+    let seeds = if crate::is_full() { 200 } else { 50 };
     let next = AtomicU64::new(1);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {

@@ -71,7 +71,7 @@ fn plan(seed: u64) -> Plan {
 
 #[test]
 fn all_shards_and_replicas_come_to_the_same_settings() {
-    for seed in 1..=40 {
+    for seed in 1..=if crate::is_full() { 40 } else { 10 } {
         let outcome = run(&plan(seed), None, true);
         let trace = outcome.trace.join("\n");
         if let Err(violation) = outcome.result {
