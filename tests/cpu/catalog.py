@@ -9,7 +9,7 @@ from .datasets import DATASETS, Dataset
 
 GROWTH_BOUNDS = {"1": 3, "n": 20, "nn": 200}
 """By the size of the job, the most that ten times the data may cost. The margins cover logarithms and caches."""
-OPTIONS = {"empty", "own", "once", "single", "http", "resp3", "settle", "tool"}
+OPTIONS = {"empty", "few", "own", "once", "single", "http", "resp3", "settle", "tool"}
 LINE = re.compile(r"(?P<job>\w+)(?P<options>(?:,\w+)*) (?:(?P<label>[\w .,]+): )?(?P<commands>.+)")
 
 Template = tuple[tuple[str, ...], ...]

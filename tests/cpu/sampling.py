@@ -22,7 +22,7 @@ def calibrate(clients: Sequence[Client], round_ns: float) -> tuple[int, int]:
     load = clients[0].load
     [operation] = clients[0].operations.batch(0, 1)
     repeated = load.timed if "once" in load.options else load.before + load.timed
-    most = CONNECTIONS if load.options & {"single", "http"} else DEPTH
+    most = CONNECTIONS if load.options & {"few", "single", "http"} else DEPTH
     most = min(most, PIPELINE_BYTES // len(operation.encode(repeated)))
     # A lone operation also pays for a wake-up, so a cheap one is overestimated until a pipeline has been tried.
     depth, costs = 1, []
