@@ -4,7 +4,6 @@ import itertools
 import json
 import select
 import shutil
-import time
 
 import pytest
 
@@ -183,9 +182,9 @@ def test_a_long_read_costs_a_node_nothing_that_it_leads(make_cluster):
         # The longest strings that LCS takes.
         connection.call("SET", "{k}a", "ab" * 5500)
         connection.call("SET", "{k}b", "ba" * 5500)
-        began = time.monotonic()
+        began = leader.cpu_seconds()
         connection.call("LCS", "{k}a", "{k}b", "LEN")
-        once = time.monotonic() - began
+        once = max(leader.cpu_seconds() - began, 0.01)
     # Longer than it takes until others are elected, or until a silent peer is given up.
     times = int(3 / once) + 1
     # A slow disk can silence a node while it bootstraps.
