@@ -8,6 +8,7 @@ import pytest
 
 from support.node import environment
 from support.resp import ReplyError, command
+from support.sizes import full_only
 from support.waiting import wait_until
 from support.web import result
 from test_programs import PROGRAMS
@@ -164,6 +165,7 @@ def test_bullmq_counts_the_workers_of_all_nodes(cluster, tool):
     assert done.stdout == "3 3 3\n", done.stderr
 
 
+@full_only
 def test_a_command_takes_more_than_a_million_arguments(make_cluster, connect):
     cluster = make_cluster(3, cluster__election_ms=2000, cluster__heartbeat_ms=400, cluster__patience_ms=20_000).start()
     follower = cluster.others(cluster.leader())[0]

@@ -16,7 +16,7 @@ import redis
 
 from support.keys import assert_same, fill
 from support.node import binary, environment, run
-from support.sizes import full_only
+from support.sizes import FULL, full_only
 from support.waiting import wait_until
 
 LIBRARY = "#!lua name=mine\nredis.register_function('answer', function() return 42 end)"
@@ -329,7 +329,7 @@ def test_on_a_full_disk_the_export_is_no_snapshot(small_disk, make_node, tmp_pat
     assert_falls_back(node, tmp_path / "a.rdb", "MISCONF")
 
 
-@pytest.mark.parametrize("upgraded", [1, 3])
+@pytest.mark.parametrize("upgraded", [1, 3] if FULL else [3])
 def test_old_and_upgraded_nodes_export_and_save_together(make_cluster, released, load, tmp_path, upgraded):
     # Six replicas on four nodes: some node lacks one.
     cluster = make_cluster(4, founders=3, cluster__shards=2)

@@ -28,7 +28,7 @@ def write(node, keys, seed):
 
 
 @pytest.mark.heavy
-@pytest.mark.parametrize("outage", ["restart", "pause"])
+@pytest.mark.parametrize("outage", [*["restart"] * FULL, "pause"])
 def test_catch_up_peaks_at_one_copy(make_cluster, outage):
     """The old state is in the heap of the startup thread after a restart, and in those of the cores after a pause."""
     cluster = make_cluster(3, cluster__shards=1, cluster__down_after_ms=3_600_000).start()

@@ -75,7 +75,7 @@ def library(name):
     return f"#!lua name=library{name}\nredis.register_function('function{name}', function() return '{name}' end)"
 
 
-@pytest.mark.parametrize("shards", [1, 3])
+@pytest.mark.parametrize("shards", [1, 3] if FULL else [1])
 def test_a_change_of_one_library_costs_the_same_beside_many(make_node, shards):
     node = make_node(**{"cluster.shards": shards, "storage.fsync": "never"}).start()
 

@@ -7,6 +7,7 @@ import pytest
 import test_dashboard
 from support.cluster import Cluster
 from support.node import Node
+from support.sizes import FULL
 from support.web import fetch
 
 browse = test_dashboard.browse
@@ -17,7 +18,7 @@ def nodes(make_node):
     return [make_node(redis__password=test_dashboard.PASSWORD, cluster__shards=4).start()]
 
 
-@pytest.fixture(params=[1, 4], ids=["one_shard", "four_shards"])
+@pytest.fixture(params=[1, 4] if FULL else [4], ids={1: "one_shard", 4: "four_shards"}.get)
 def sharded(request: pytest.FixtureRequest, make_node: Callable[..., Node]) -> list[Node]:
     return [make_node(redis__password=test_dashboard.PASSWORD, cluster__shards=request.param).start()]
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from support.resp import ReplyError, command
+from support.sizes import full_only
 from support.waiting import wait_until
 
 MIB = 1 << 20
@@ -39,6 +40,7 @@ def falls_under(node, most):
         print(f"resident: {node.memory // MIB} MiB, data: {node.client().info()['used_memory_human']}")
 
 
+@full_only
 @pytest.mark.heavy
 def test_a_cache_whose_values_grow_stays_under_twice_its_limit(node, bounded):
     bounded(600)

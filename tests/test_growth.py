@@ -18,7 +18,7 @@ from rq import Queue
 from support.juicefs import create_file
 from support.node import environment, run
 from support.resizing import check_keys, fill
-from support.sizes import FULL
+from support.sizes import FULL, full_only
 from support.waiting import wait_until
 from test_programs import PROGRAMS, PYTHON, Workers
 from test_resize import has_shards, local_keys
@@ -136,6 +136,7 @@ def count_requests(monitor, node):
     return count
 
 
+@full_only
 @pytest.mark.skipif(not shutil.which("sidekiq"), reason="sidekiq is not installed (Debian: ruby-sidekiq)")
 @pytest.mark.heavy
 def test_applications_stay_in_one_shard_while_three_nodes_grow_to_nine(make_cluster, tool, tmp_path, bounded):

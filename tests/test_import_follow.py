@@ -14,6 +14,7 @@ from support.importing import imports, url
 from support.keys import assert_same, fill
 from support.node import free_port, run
 from support.redis_server import REFERENCE_SERVERS
+from support.sizes import full_only
 from support.waiting import wait_until
 
 OPTIONS = ["--bind", "127.0.0.1", "--repl-diskless-sync-delay", "0", "--repl-backlog-size", "64mb"]
@@ -338,6 +339,7 @@ def test_shards_that_are_a_batch_apart_resume(make_redis, make_node, follow):
     assert_same(source, target)
 
 
+@full_only
 def test_data_that_flows_between_shards_is_followed_through_kills(make_redis, make_cluster, follow):
     cluster, server = make_cluster(3, cluster__shards=4).start(), make_redis(*OPTIONS)
     source, target = server.client(), cluster.nodes[0].client(decode_responses=False)

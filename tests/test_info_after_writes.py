@@ -3,11 +3,13 @@
 import pytest
 
 from support.resp import command
+from support.sizes import FULL
 
 
 @pytest.mark.parametrize(("nodes", "shards"), [(3, 1), (5, 16)])
 def test_info_sees_the_writes_before_it(make_cluster, nodes, shards):
     cluster = make_cluster(nodes, cluster__shards=shards).start().wait_until_balanced()
+    rounds = 20 if FULL else 5
     steps = [
         (["SCRIPT", "LOAD", "return 1"], b"number_of_cached_scripts:1\r\n"),
         (["SCRIPT", "FLUSH", "ASYNC"], b"number_of_cached_scripts:0\r\n"),
@@ -17,11 +19,11 @@ def test_info_sees_the_writes_before_it(make_cluster, nodes, shards):
     ]
     for node in cluster.nodes:
         with node.connect() as connection:
-            for write, expected in steps * 20:
+            for write, expected in steps * rounds:
                 connection.send(command(*write) + command("INFO"))
                 connection.reply()
                 assert expected in connection.reply(), write
-            for count in range(1, 21):
+            for count in range(1, rounds + 1):
                 for queued in ["MULTI"], ["SET", count, 1], ["INFO", "keyspace"]:
                     connection.call(*queued)
                 assert b"db0:keys=%d," % count in connection.call("EXEC")[1]

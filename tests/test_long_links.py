@@ -8,6 +8,7 @@ import pytest
 from support.importing import Follower, imports, url
 from support.preload import build_library
 from support.resizing import Clients, check_keys, fill
+from support.sizes import full_only
 from support.slowness import SlowCluster
 from test_verify import ask, verify
 
@@ -60,6 +61,7 @@ def test_the_batches_of_a_followed_snapshot_grow(distant, make_redis, tmp_path):
     check(leader.client(), 4 * KEYS, 10)
 
 
+@full_only
 def test_large_batches_of_slots_move_while_clients_work(distant):
     leader = distant.leader()
     fill(leader, 2000)

@@ -9,6 +9,7 @@ from redis.crc import key_slot
 
 from support.cluster import voters
 from support.resp import ReplyError
+from support.sizes import FULL
 from support.waiting import wait_until
 
 SPARE = 3 << 20
@@ -176,7 +177,7 @@ def fair_shares(status):
     return shares
 
 
-@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("nodes", [3, 5] if FULL else [5])
 def test_eviction_keeps_the_newest_keys_and_the_shards_even(make_cluster, nodes):
     cluster = make_cluster(nodes, cluster__shards=4).start()
     cluster.wait_until_balanced()

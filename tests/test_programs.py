@@ -96,7 +96,7 @@ class Deployment:
 
     def __init__(self, cluster, shards):
         self.cluster, self.shards = cluster, shards
-        self.jobs = 1000 if FULL else 200 if shards == 1 else 100
+        self.jobs = 1000 if FULL else 200 if shards == 1 else 60
 
     def aim_at(self, key):
         """Chooses the leader of the key's shard as the node to kill, and returns the URL of another one."""

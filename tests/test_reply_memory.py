@@ -9,6 +9,7 @@ import pytest
 from support.memory_cap import shown_limit
 from support.preload import build_library
 from support.resp import ReplyError, command
+from support.sizes import FULL, full_only
 from support.slowness import SlowCluster
 from support.waiting import wait_until
 from test_memory_limits import MIB, PROCESS_LIMIT, cap, guard, peak
@@ -75,7 +76,7 @@ def test_a_transaction_stops_when_its_replies_have_used_up_the_memory(make_node,
             connection.call("EXEC")
 
 
-@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("nodes", [1, 3] if FULL else [1])
 def test_large_replies_to_many_writing_clients_all_arrive(make_cluster, nodes):
     size, clients = 25 * MIB, 32
     cluster = make_cluster(nodes)
@@ -250,6 +251,7 @@ def test_a_pipeline_does_not_delete_what_a_script_could_not_read(make_node, shar
         assert connection.call("GET", "count0") == b"7"
 
 
+@full_only
 def test_a_transaction_of_scripts_across_shards_stops_at_the_same_reads_as_on_one_shard(make_node):
     node = cap(make_node(cluster__shards=2)).start("--threads", "2")
     guard(node)

@@ -9,6 +9,7 @@ import pytest
 import redis
 
 from support.resp import ReplyError, command
+from support.sizes import FULL, full_only
 from support.waiting import wait_until
 from test_memory_limits import MIB, peak
 from test_reply_limits import TAKEN, UPLOADS, fill
@@ -91,7 +92,7 @@ def count(client, query):
     return client.execute_command("FT.SEARCH", "i", query, "LIMIT", 0, 0)[0]
 
 
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, 4] if FULL else [4])
 def test_documents_whose_index_does_not_fit_end_no_node(make_node, shards):
     node = small(make_node(cluster__shards=shards)).start("--threads", "2")
     client = node.client(protocol=2, socket_timeout=60)
@@ -139,6 +140,7 @@ def has_filled_its_disk(node):
     )
 
 
+@full_only
 @pytest.mark.parametrize("shards", [1, 4])
 def test_small_writes_to_many_cold_values_end_no_node(make_node, shards):
     node = small(make_node(cluster__shards=shards, tiering__disk_limit="1200MiB")).start("--threads", "2")

@@ -11,6 +11,7 @@ import pytest
 import redis
 
 from support.resp import command
+from support.sizes import FULL, full_only
 from support.waiting import wait_until
 
 SHARDS = 16
@@ -42,7 +43,7 @@ def run_all(count, work):
 
 def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster):
     cluster.nodes[0].client().mset(dict.fromkeys(KEYS, 100))
-    completed, has_ended = [0] * 64, threading.Event()
+    completed, has_ended = [0] * (64 if FULL else 24), threading.Event()
     deadline = time.monotonic() + 180
 
     def request(client, kind, one, other):
@@ -68,7 +69,7 @@ def test_transfers_of_every_kind_keep_the_total_and_all_clients_progress(cluster
         finally:
             has_ended.set()
 
-    run_all(64, work)
+    run_all(len(completed), work)
     assert min(completed) >= 4
     assert sum(map(int, cluster.nodes[1].client().mget(KEYS))) == 1000
 
@@ -157,6 +158,7 @@ def test_evalsha_finds_a_script_that_eval_cached_on_another_shard(cluster):
         client.evalsha("0" * 40, 1, KEYS[0])
 
 
+@full_only
 def test_a_script_may_change_shards_at_every_call(cluster):
     client = cluster.nodes[0].client(socket_timeout=200)
     client.mset({f"key:{number}": number + 1 for number in range(6000)})

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import pytest
 
 from support.resp import command
+from support.sizes import FULL
 from support.waiting import wait_until
 from test_shards import SHARDS, shard_of
 
@@ -52,7 +53,7 @@ def test_a_client_that_is_reported_as_blocked_does_not_overtake_earlier_ones(mak
     for node in make_cluster(5, cluster__shards=SHARDS).start().wait_until_balanced().nodes:
         client = node.client()
         with node.connect() as first, node.connect() as second:
-            for _ in range(20):
+            for _ in range(20 if FULL else 5):
                 send_until_blocked(client, first, 1, "BLPOP", *KEYS, 0)
                 send_until_blocked(client, second, 2, "BLPOP", *KEYS, 0)
                 client.rpush(KEYS[0], "a")

@@ -131,6 +131,7 @@ def start_endless_script(cluster, connection, name):
     wait_until(is_running, "the script runs on a worker thread", 30)
 
 
+@full_only
 def test_a_long_script_only_delays_other_clients(make_cluster):
     cluster = start(make_cluster)
     for _, reply in slow_sizes(cluster, lambda loops: [("EVAL", SPIN, 1, f"runs:{loops}", loops)], 10_000_000):

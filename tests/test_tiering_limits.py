@@ -8,6 +8,7 @@ import pytest
 from support.cluster import voters
 from support.node import run
 from support.resp import ReplyError, command
+from support.sizes import FULL
 from support.waiting import wait_until
 from test_memory_limits import MIB, local_keys, used
 
@@ -58,7 +59,7 @@ def test_the_disk_limit_refuses_growth_until_deletes_and_pops_make_room(make_nod
     assert client.get("key:1") == value(1)
 
 
-@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("shards", [1, 4] if FULL else [1])
 def test_eviction_begins_at_the_disk_limit(make_cluster, shards):
     cluster = make_cluster(3, cluster__shards=shards, **TIERING).start()
     node = cluster.nodes[0]

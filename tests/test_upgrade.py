@@ -157,7 +157,8 @@ def test_old_and_new_nodes_stay_equal_through_a_rolling_upgrade_and_a_rollback(
     assert verify(last) == consistent
 
 
-def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values(make_cluster, released):
+def test_a_rolling_upgrade_and_a_rollback_keep_all_types_indexes_and_cold_values(make_cluster, released, bounded):
+    bounded(480)
     old, names = released(PREVIOUS), []
     cluster = make_cluster(3, cluster__shards=2, storage__segment_size="1MiB")
     for node in cluster.nodes:

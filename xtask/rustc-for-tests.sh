@@ -3,7 +3,7 @@
 set -- "$@" -Cdebuginfo=0 -Ccodegen-units=1
 case "$CARGO_PKG_NAME/$CARGO_CRATE_NAME $* " in
     # Only these tests run long enough to repay their optimization.
-    keyspace/* | command-spec/* | vectors/* | engine/engine\ * | coordinator/main\ * | cluster-map/main\ * | node/main\ * | wal/main\ *) ;;
+    keyspace/* | command-spec/* | vectors/* | engine/engine\ * | search/search\ * | coordinator/main\ * | cluster-map/main\ * | node/main\ * | wal/main\ *) ;;
     *" --test "*) set -- "$@" -Copt-level=0 ;;
 esac
 exec "$@"
