@@ -22,7 +22,7 @@ const FIRST_SEEDS: u64 = 8;
 /// Without `--full`, a search ends after so many runs.
 const BRIEF_RUNS: usize = 25;
 
-/// Seeds that have shown the bug, tried before the search. A change of timing may outdate them, which only costs time.
+/// Seeds that have shown the bug, tried before the search. A change of timing may outdate them; a full run prints new ones.
 fn known_seeds(bug: Planted) -> &'static [u64] {
     match bug {
         Planted::DurableTooSoon => &[234],
